@@ -57,6 +57,7 @@ class ArraySummary(SampleSummary, frozen=True, tag="arrays"):
         answers: with masks, the number of training samples and of their targets that count.
         images: the preprocessing that is still to be applied to the images.
         pixels: the moments of the pixels, if the preprocessing needs them.
+        pixel_unit: as in `Dataset`.
     """
 
     inputs: ArrayForm
@@ -68,6 +69,7 @@ class ArraySummary(SampleSummary, frozen=True, tag="arrays"):
     answers: tuple[int, float] | None
     images: ImageOptions | None
     pixels: PixelMoments | None
+    pixel_unit: int | None = None
 
     def outline(self) -> ArraySummary:
         """Return the forms of the arrays."""
@@ -97,12 +99,18 @@ class ArraySummary(SampleSummary, frozen=True, tag="arrays"):
         common_value("kind of samples", field("facts"))
         common_value("scales", field("scaling"), "let the data's function use fixed scales, or use kind: table")
         inputs, targets = (_merge_forms(name, field(name), first.facts) for name in ("inputs", "targets"))
-        classes = ClassSummary.merge(known("classes")) if known("classes") else None
+        are_standardized = {site: bool(own.images and own.images.standardize) for site, own in summaries.items()}
+        common_value("need for data.standardize", are_standardized, "their pixels have different ranges")
+        by_site = {site: own.classes for site, own in summaries.items() if own.classes is not None}
+        classes = ClassSummary.merge(by_site) if by_site else None
         num_outputs = max(known("num_outputs")) if classes is None else len(classes.names)
         answers = [*map(sum, zip(*known("answers"), strict=True))]
         pixels = PixelMoments.merge(known("pixels")) if known("pixels") else None
         totals = (answers[0], answers[1]) if answers else None
-        return cls(inputs, targets, num_outputs, first.facts, first.scaling, classes, totals, first.images, pixels)
+        unit = max(known("pixel_unit"), default=None)
+        return cls(
+            inputs, targets, num_outputs, first.facts, first.scaling, classes, totals, first.images, pixels, unit
+        )
 
     def complete(self, data: Dataset) -> Dataset:
         """Return arrays of this form with the summary's facts, and preprocessed."""
@@ -115,6 +123,7 @@ class ArraySummary(SampleSummary, frozen=True, tag="arrays"):
             source.derive("crop", "the darkest pixels, which fill a crop's border,", "0")
         answer_length = None if self.answers is None else self.answers[1] / self.answers[0]
         data = replace(data, num_outputs=self.num_outputs, source=source, answer_length=answer_length)
+        data = replace(data, pixel_unit=self.pixel_unit)
         return data if self.images is None else transform_images(data, self.images, self.pixels)
 
     def made_up(self) -> Dataset:
@@ -213,7 +222,9 @@ class ArrayReader:
                 f"data: the mean of fewer than {MIN_SAMPLES} images does not leave the site; write data.scales"
             )
         num_outputs = int(data.num_outputs) if classes is None else len(classes.names)
-        return ArraySummary(inputs, targets, num_outputs, facts, scaling, classes, answers, images, pixels)
+        return ArraySummary(
+            inputs, targets, num_outputs, facts, scaling, classes, answers, images, pixels, data.pixel_unit
+        )
 
     def _summarize_classes(self) -> ClassSummary | None:
         if self._written:

@@ -36,7 +36,7 @@ class Dataset:
         has_worker_groups: whether group i is the data of worker i.
         reader: how PyTorch's samples are read in training.
         tokenizer: the tokenizer that made the inputs, as named in the scenario; None for bytes and for other data.
-        pixel_moments: the mean and the standard deviation of each channel, with which the images were standardized.
+        pixel_moments: what was subtracted from each channel of the images, and by what it was then divided.
         has_masks: whether the targets are tokens, with -1 for targets that the loss ignores; -1 in the inputs is
             padding. Inputs of shape `(rows, length, 2)` are for text to text: the tokens of the prompt and of the
             answer.
@@ -45,6 +45,10 @@ class Dataset:
         stop_tokens: with masks, the tokens with which answers end.
         input_scale: how the columns of a table were scaled to give the inputs.
         target_scale: likewise for the target.
+        input_columns: the columns of a table that give the inputs; set by psgdsim.
+        pixel_unit: 255 if the user's images are bytes that were scaled, and 1 if only their size or axes were changed;
+            likewise.
+        is_as_passed: whether the samples are the unchanged arrays of the argument `data=`; likewise.
         sites: the sites that each keep their own samples, by rank; set by psgdsim.
         agreement: the sites' `SiteAgreement`; likewise.
     """
@@ -72,6 +76,9 @@ class Dataset:
     target_scale: ColumnScale | None = None
     sites: tuple[SiteSamples, ...] = ()
     agreement: Any = None
+    input_columns: tuple[Any, ...] = ()
+    pixel_unit: int | None = None
+    is_as_passed: bool = False
 
     def trial_ids(self, ids: np.ndarray) -> np.ndarray:
         """Return the ids on which to try a model before a run: `ids`, or with sites as many made-up samples."""
@@ -121,6 +128,12 @@ class DataDemand(NamedTuple):
         site: the rank of the site whose samples are loaded; None if the data has no sites. psgdsim's own loaders then
             return a `SampleReader`.
         count_terms: as in the model's `Facts`.
+        targets: what the model predicts; `own` if only the user's loss knows, and None if the model follows the data.
+        takes_arrays: whether the model gets the arrays of the argument `data=` unchanged.
+        takes_integers: whether these may be integers, as for an embedding.
+        keeps_order: whether the partition takes the training samples in the order of the file.
+        needs_groups: whether each worker needs whole groups of samples.
+        scores_clients: whether each client is tested on the samples of its own groups.
     """
 
     world_size: int
@@ -129,6 +142,12 @@ class DataDemand(NamedTuple):
     evaluated_rows: int | None = None
     site: int | None = None
     count_terms: Callable[[Any], Any] | None = None
+    targets: Literal["classes", "numbers", "own"] | None = None
+    takes_arrays: bool = False
+    takes_integers: bool = False
+    keeps_order: bool = False
+    needs_groups: bool = False
+    scores_clients: bool = False
 
     @property
     def is_site(self) -> bool:

@@ -42,6 +42,6 @@ def digits(
         rows = np.loadtxt(content.decode("ascii").splitlines(), delimiter=",", dtype=np.uint8)
         images = scale_pixels(rows[:, :-1].reshape(-1, 8, 8), LARGEST_PIXEL, scale)
         data = split_rows_at(images, rows[:, -1].astype(np.int32), NUM_TRAIN, num_outputs=10)
-        return preprocess_images(data, standardize=standardize, crop=crop, flip=flip)
+        return preprocess_images(data, scale, standardize=standardize, crop=crop, flip=flip)
 
     return DatasetPart(load, Known("classes", NUM_TRAIN))

@@ -1,7 +1,7 @@
 """Arrays and data frames that are passed as `data=`.
 
-They are saved as a file, which the scenario then names like any other. So worker processes, `resume` and the reports
-can read them, and all keys of `table` and `images` apply.
+They are saved with their types as a file, which the scenario then names with `as_passed`. So worker processes, `resume`
+and the reports can read them, and all keys of `table` and `images` apply.
 """
 
 from __future__ import annotations
@@ -12,10 +12,10 @@ from numbers import Real
 from pathlib import Path
 from typing import Any, Final
 
-from psgdsim.base.errors import ScenarioError, explain_os_error, format_value, name_hint
+from psgdsim.base.errors import ScenarioError, explain_os_error, format_value, name_hint, value_errors_as
 from psgdsim.base.io.atomic import write_atomically
 from psgdsim.base.lazy import np
-from psgdsim.base.tables.cells import MISSING_TEXT
+from psgdsim.data.frames import as_arrow_file, is_frame
 
 FOLDER: Final = Path("runs", "data")
 
@@ -30,7 +30,7 @@ def is_in_memory(data: object) -> bool:
     if isinstance(data, tuple):
         bases = (base for item in data for base in type(item).__mro__)
         return not any(base.__module__.startswith("torch.utils.data") for base in bases)
-    return _is_frame(data) or hasattr(data, "__array__") or _is_bunch(data)
+    return is_frame(data) or hasattr(data, "__array__") or _is_bunch(data)
 
 
 def save_samples(data: Any) -> dict[str, Any]:
@@ -42,20 +42,18 @@ def save_samples(data: Any) -> dict[str, Any]:
         ScenarioError: the argument has none of the forms, or the file cannot be written.
     """
     train, *test = _split_pairs(data)
-    if test and _is_frame(train[0]) != _is_frame(test[0][0]):
+    if test and is_frame(train[0]) != is_frame(test[0][0]):
         raise ScenarioError("data: expected data frames for both training and testing, or for neither")
-    if _is_frame(train[0]):
+    if is_frame(train[0]):
         return _save_frames([_frame_with_target(*pair) for pair in (train, *test)])
     arrays = _named_arrays(train, "_train") | _named_arrays(test[0], "_test") if test else _named_arrays(train, "")
+    if test:
+        _require_same_forms(arrays)
     stream = io.BytesIO()
     np.savez(stream, **arrays)  # type: ignore[arg-type]
     path = _save_file(stream.getvalue(), ".npz")
     inputs = next(iter(arrays.values()))
-    return {"kind": "images" if inputs.ndim > 2 else "table", "path": path}
-
-
-def _is_frame(value: object) -> bool:
-    return hasattr(value, "columns") and hasattr(value, "dtypes")
+    return {"kind": "images" if inputs.ndim > 2 else "table", "path": path, "as_passed": True}
 
 
 def _is_bunch(value: object) -> bool:
@@ -83,9 +81,18 @@ def _split_pairs(data: Any) -> list[Any]:
 def _named_arrays(pair: tuple[Any, Any], suffix: str) -> dict[str, np.ndarray]:
     inputs, targets = _as_array(pair[0], "X"), _as_array(pair[1], "y")
     _require_same_length(inputs, targets)
-    if inputs.dtype.kind == "U":
-        raise ScenarioError("data: X: expected numbers; got texts: pass a data frame, whose columns have their types")
+    if inputs.dtype.kind not in "biuf" and not inputs.dtype.names:
+        got = "texts" if inputs.dtype.kind in "US" else inputs.dtype
+        raise ScenarioError(f"data: X: expected numbers; got {got}: pass a data frame, whose columns have their types")
     return {f"x{suffix}": inputs, f"{_TARGET}{suffix}": targets}
+
+
+def _require_same_forms(arrays: dict[str, np.ndarray]) -> None:
+    for name, key in (("X", "x"), ("y", _TARGET)):
+        train, test = arrays[f"{key}_train"], arrays[f"{key}_test"]
+        if train.shape[1:] != test.shape[1:]:
+            expected = f"expected test samples of the shape {train.shape[1:]}, as in training"
+            raise ScenarioError(f"data: {name}: {expected}; got {test.shape[1:]}")
 
 
 def _as_array(values: Any, name: str) -> np.ndarray:
@@ -94,12 +101,17 @@ def _as_array(values: Any, name: str) -> np.ndarray:
         raise ScenarioError(f"data: {name}: expected a dense array; got a sparse matrix: pass {name}.toarray()")
     if hasattr(values, "detach"):  # a tensor may have a gradient, or be on a GPU
         values = values.detach().cpu()
+        values = values.float() if values.is_floating_point() and values.element_size() < 4 else values  # bfloat16
+    if np.ma.is_masked(values):  # `asarray` would give the values behind the mask
+        is_numeric = values.dtype.kind in "biuf"
+        values = values.astype(float).filled(np.nan) if is_numeric else values.astype(str).filled("")
     try:
         array = np.asarray(values)
     except (TypeError, ValueError) as error:
         raise ScenarioError(f"data: {name}: expected an array with one row per sample; {error}") from None
     if not array.size or not array.ndim:
         raise ScenarioError(f"data: {name}: expected an array with one row per sample; got {format_value(values)}")
+    array = array.astype(str) if array.dtype.kind == "S" else array
     return _without_objects(array) if array.dtype.hasobject else array
 
 
@@ -132,7 +144,7 @@ def _frame_with_target(frame: Any, target: Any) -> tuple[Any, str]:
         if str(target) not in frame.columns:
             raise ScenarioError(f"data: the data frame has no column {target!r}; {name_hint(target, frame.columns)}")
         return frame, str(target)
-    series = target.squeeze(axis="columns") if _is_frame(target) else target
+    series = target.squeeze(axis="columns") if is_frame(target) else target
     name = str(getattr(series, "name", None) or _TARGET)
     if name in frame.columns:
         raise ScenarioError(f"data: expected X without the target; it has a column {name!r}: pass (frame, {name!r})")
@@ -144,32 +156,16 @@ def _frame_with_target(frame: Any, target: Any) -> tuple[Any, str]:
 
 
 def _save_frames(frames: list[tuple[Any, str]]) -> dict[str, Any]:
-    train, target = frames[0]
-    paths = [_save_file(_as_csv(frame.rename(columns={name: target})), ".csv") for frame, name in frames]
-    section = {"kind": "table", **dict(zip(("path", "test_path"), paths, strict=False))}
-    texts = [name for name, column in train.items() if _would_be_misread(column)]
-    return section | {"target": target, "header": True} | ({"as_text": texts} if texts else {})
-
-
-def _as_csv(frame: Any) -> bytes:
-    """Return a data frame as a CSV file, with durations in seconds."""
-    seconds = {name: column.dt.total_seconds() for name, column in frame.items() if column.dtype.kind == "m"}
-    text: str = frame.assign(**seconds).to_csv(index=False, lineterminator="\n")
-    return text.encode()
-
-
-def _would_be_misread(column: Any) -> bool:
-    """Whether a column has names that a CSV file would turn into numbers or gaps, such as postcodes or `NA`."""
-    import pandas as pd
-
-    values = column.dropna()
-    if str(column.dtype) != "category" and pd.api.types.infer_dtype(values) != "string":
-        return False
-    names = pd.Series(values.unique()).astype(str)
-    is_gap = names.str.strip().str.lower().isin(MISSING_TEXT)
-    are_numbers = pd.to_numeric(names[~is_gap], errors="coerce").notna().all()
-    # Numbers are read as texts if a file marks their gaps with `?`, so such a column has no names.
-    return bool(not are_numbers if is_gap.any() else are_numbers)
+    target = frames[0][1]
+    with value_errors_as(ScenarioError, "data: "):
+        contents = [as_arrow_file(frame.rename(columns={name: target})) for frame, name in frames]
+    paths = [_save_file(content, ".arrow") for content in contents]
+    return {
+        "kind": "table",
+        **dict(zip(("path", "test_path"), paths, strict=False)),
+        "target": target,
+        "as_passed": True,
+    }
 
 
 def _save_file(content: bytes, suffix: str) -> str:

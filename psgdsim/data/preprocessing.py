@@ -33,7 +33,7 @@ def scale_pixels(pixels: np.ndarray, largest: int, scale: PixelScale) -> np.ndar
     return scaled
 
 
-class ImageOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class ImageOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     """The standardization and augmentation options that all image data sets share.
 
     Attributes:
@@ -41,12 +41,14 @@ class ImageOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         crop: in training, shift each image by up to this many pixels each way; the border is filled with black pixels.
         flip: in training, mirror each image left to right with probability 1/2.
         scales: the mean and the standard deviation of each channel, instead of those of the training images.
+        is_centered: whether the reader has subtracted 0.5 from pixels between 0 and 1.
     """
 
     standardize: bool
     crop: int
     flip: bool
     scales: tuple[tuple[float, float], ...] = ()
+    is_centered: bool = False
 
     @property
     def changes_pixels(self) -> bool:
@@ -84,9 +86,9 @@ class PixelMoments(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return [f"the pixels: black is {self.black:g}{''.join(pairs)}"]
 
 
-def preprocess_images(data: Dataset, *, standardize: bool, crop: int, flip: bool) -> Dataset:
+def preprocess_images(data: Dataset, scale: PixelScale, *, standardize: bool, crop: int, flip: bool) -> Dataset:
     """Apply `ImageOptions` to images `(height, width)` or `(height, width, channels)`; arrays are changed in place."""
-    options = ImageOptions(standardize, crop, flip)
+    options = ImageOptions(standardize, crop, flip, is_centered=scale == "centered")
     return transform_images(
         data, options, measure_pixels(data.train_inputs, options) if options.changes_pixels else None
     )
@@ -94,14 +96,15 @@ def preprocess_images(data: Dataset, *, standardize: bool, crop: int, flip: bool
 
 def transform_images(data: Dataset, options: ImageOptions, pixels: PixelMoments | None) -> Dataset:
     """Apply the options, given the moments of the training images if the options change any pixel."""
-    data = replace(data, has_images=True)
+    shift = 0.5 if options.is_centered else 0.0
+    data = replace(data, has_images=True, pixel_moments=(shift, 1.0))
     if pixels is None:
         return data
     black = np.full(_num_channels(data.input_shape), pixels.black, np.float32)
     if options.standardize:
         mean, std = np.array(options.scales, np.float32).T if options.scales else _mean_and_std(pixels)
         train, test = (_standardize(images, mean, std) for images in (data.train_inputs, data.test_inputs))
-        data = replace(data, train_inputs=train, test_inputs=test, pixel_moments=(mean, std))
+        data = replace(data, train_inputs=train, test_inputs=test, pixel_moments=(mean + shift, std))
         black = (black - mean) / std
     crop, flip = options.crop, options.flip
     return replace(data, augment=functools.partial(_crop_and_flip, crop, flip, black)) if crop or flip else data

@@ -87,7 +87,7 @@ def example_lines(dataset: Dataset) -> list[str]:
 
 
 def dataset_warnings(dataset: Dataset) -> list[Diagnostic]:
-    """Return the signs that the user's files were not read as meant, one sentence each."""
+    """Return the warnings about the user's data, one sentence each."""
     if (source := dataset.source) is None:
         return []
     messages = source_warnings(source)
@@ -102,7 +102,7 @@ def dataset_warnings(dataset: Dataset) -> list[Diagnostic]:
 def source_warnings(source: DataProvenance) -> list[Diagnostic]:
     """Return the warnings that a loader has recorded."""
     texts = _unique_sentences(source.warnings)
-    return [Diagnostic(source.warning_codes.get(text, "suspect-data"), text) for text in texts]
+    return [Diagnostic(source.warning_codes[text], text) for text in texts]
 
 
 def class_counts(dataset: Dataset, num_classes: int) -> list[list[int]]:

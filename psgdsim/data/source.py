@@ -21,7 +21,7 @@ class DataProvenance:
         target: a description of the prediction target.
         classes: class names, by class number; empty for regression and for text.
         guesses: decisions that the scenario left open.
-        warnings: signs that the data is not as the user intends.
+        warnings: advice about the data, such as that many samples are cut.
         groups: the names of the groups, by number, if a column or the format gives each sample a group, such as a user.
         example: a sample of tokens as a text, with the learnt parts between « and ».
         warning_codes: the code of each warning, by warning text; kept apart, because caches store plain data.
@@ -29,7 +29,7 @@ class DataProvenance:
         class_counts: the training and the test samples of each class, if they were counted.
         derived: a key of the data -> the facts that were taken from the samples, because the scenario lacks that key,
             and the form of that key's value.
-        is_shuffled: whether a table's samples are in a fixed random order, instead of the file's.
+        are_classes_guessed: whether whole numbers are classes although the scenario does not say so.
         refusals: the reasons why a new run must not train on the data; a stored run can still be exported.
     """
 
@@ -47,7 +47,7 @@ class DataProvenance:
     filled: dict[str, int] = field(default_factory=dict)
     class_counts: list[list[int]] = field(default_factory=list)
     derived: dict[str, tuple[str, str]] = field(default_factory=dict)
-    is_shuffled: bool = False
+    are_classes_guessed: bool = False
     refusals: list[str] = field(default_factory=list)
 
     def derive(self, key: str, facts: str, example: str) -> None:
@@ -58,6 +58,11 @@ class DataProvenance:
         """Record a warning."""
         self.warnings.append(text)
         self.warning_codes[text] = code
+
+    def refuse(self, reason: str) -> None:
+        """Record a reason against a new run, once."""
+        if reason not in self.refusals:
+            self.refusals.append(reason)
 
     def guess(self, decision: str) -> None:
         """Record a decision, once."""

@@ -113,12 +113,14 @@ class ClassSummary(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return cls(tuple(names), are_numbers, tuple(zip(*counts, strict=True)))
 
     @classmethod
-    def merge(cls, summaries: Sequence[ClassSummary]) -> ClassSummary:
-        """Return the classes that any site has."""
+    def merge(cls, by_site: Mapping[str, ClassSummary]) -> ClassSummary:
+        """Return the classes that any site has; raise `SiteError` if some sites share none with the others."""
+        summaries = list(by_site.values())
         if any(summary.counts is None for summary in summaries):
             return summaries[0]
         totals: dict[str, tuple[int, int]] = {}
         spellings = common_spellings([summary.names for summary in summaries])
+        _check_shared({site: {spellings[name] for name in summary.names} for site, summary in by_site.items()})
         for summary in summaries:
             for name, (train, test) in zip(
                 map(spellings.__getitem__, summary.names), summary.counts or (), strict=True
@@ -176,6 +178,21 @@ class ClassSummary(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             return []
         sizes = [f"{name} ({train} + {test})" for name, (train, test) in zip(self.names, self.counts, strict=True)]
         return [f"classes, with their training + test samples: {format_list(sizes, len(sizes)) or 'none'}"]
+
+
+def _check_shared(classes: Mapping[str, set[str]]) -> None:
+    """Raise `SiteError` unless common classes link all sites; otherwise they may have other names for the same."""
+    apart = {site: names for site, names in classes.items() if names}  # a site may have only rare classes
+    first = next(iter(apart), "")
+    linked = set(apart.get(first, ()))
+    while sharing := [site for site, names in apart.items() if names & linked]:
+        linked.update(*map(apart.pop, sharing))
+    for site, names in apart.items():
+        raise SiteError(
+            f"data.sites: sites {first} and {site} share no class: they have {format_list(sorted(classes[first]))}, "
+            f"and {format_list(sorted(names))}; give the classes the same names, or list all in data.classes if they "
+            "do differ"
+        )
 
 
 def made_up_rows(shape: Sequence[int], dtype: Any, num_values: int = 0, num_rows: int = NUM_MADE_UP) -> np.ndarray:

@@ -291,6 +291,7 @@ class PreparedModelInfo:
         optional_parameters: `() -> names` of the trained parameters that may get no gradient in a step.
         reads_state: whether PyTorch's training may read the state, which is then more than running means.
         origins: the initial values of large integer buffers, by the names of the state arrays that have their changes.
+        gets_channels_first: whether the module gets images as `(samples, channels, height, width)`.
     """
 
     num_trained: int
@@ -316,6 +317,7 @@ class PreparedModelInfo:
     optional_parameters: Callable[[], list[str]] = list
     reads_state: bool = False
     origins: Mapping[str, Any] = field(default_factory=dict)
+    gets_channels_first: bool = False
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -347,6 +349,7 @@ class Facts:
         active_parameters: the number of parameters that each token uses, if not all.
         count_terms: `(batch) -> number` of the terms in the mean of the user's loss, if the user counts them.
         frozen_dtype: the type in which a device holds the frozen parameters, if not that of the trained ones.
+        takes_arrays: whether the model gets the arrays of the argument `data=` unchanged, as a user's module does.
     """
 
     expected_loss: Callable[[Params], jax.Array] | None = None
@@ -365,6 +368,7 @@ class Facts:
     active_parameters: int | None = None
     count_terms: Callable[[Any], Any] | None = None
     frozen_dtype: str | None = None
+    takes_arrays: bool = False
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -253,6 +253,5 @@ def _model(start: Callable[[Any, Any, int], _InitializedModule], predict: Predic
     def apply(params: Params, inputs: Array) -> Any:
         return stateful_apply(params, inputs, None)[0]
 
-    return Model(
-        init, apply, loss, is_correct, stateful_apply=stateful_apply, state=state, facts=Facts(is_language=is_language)
-    )
+    facts = Facts(is_language=is_language, takes_arrays=True)
+    return Model(init, apply, loss, is_correct, stateful_apply=stateful_apply, state=state, facts=facts)

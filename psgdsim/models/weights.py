@@ -6,9 +6,12 @@ import json
 import re
 import shutil
 import zipfile
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
+
+import msgspec
 
 from psgdsim.base.arrays import trees
 from psgdsim.base.io import model_metadata
@@ -16,6 +19,7 @@ from psgdsim.base.io.model_metadata import ModelMetadata
 from psgdsim.base.lazy import np
 from psgdsim.base.output.wording import cli_or_python
 from psgdsim.models import hub, torch_files
+from psgdsim.models.folding import Fold
 from psgdsim.models.tuning import dotted_name, format_names, suggest_name
 
 ZEROS: Final = "zeros"
@@ -30,6 +34,7 @@ Translate = Callable[[dict[str, Any], Shapes, Path], dict[str, Any]]
 """`(arrays of a file, the model's shapes, the file's folder) -> arrays`; all names are `dotted_name`."""
 
 _METADATA_KEY: Final = "meaning"
+_FOLDS_KEY: Final = "folds"
 
 _FORMATS: Final = "a run folder, an .npz, safetensors or PyTorch file"
 
@@ -112,22 +117,50 @@ def read_metadata(file: Path) -> ModelMetadata | None:
     Raises:
         ValueError: the metadata is damaged.
     """
+    if (text := _read_header(file).get(_METADATA_KEY)) is None:
+        return None
+    return _with_scales(model_metadata.from_json(text, file), _read_folds(file), are_folded=False)
+
+
+def _read_header(file: Path) -> dict[str, str]:
     from safetensors import SafetensorError, safe_open
 
     try:
         with safe_open(file, "numpy") as opened:
-            text = (opened.metadata() or {}).get(_METADATA_KEY)
+            return opened.metadata() or {}
     except (OSError, SafetensorError):
-        return None
-    return None if text is None else model_metadata.from_json(text, file)
+        return {}
 
 
-def write_metadata(file: Path, metadata: ModelMetadata) -> None:
-    """Add model metadata to the header of a safetensors file, without loading the arrays."""
+def _read_folds(file: Path) -> list[Fold]:
+    try:
+        return msgspec.json.decode(_read_header(file).get(_FOLDS_KEY, "[]"), type=list[Fold])
+    except msgspec.MsgspecError as error:
+        raise ValueError(f"{file}: its metadata is damaged: {_FOLDS_KEY}: {error}") from None
+
+
+def _with_scales(metadata: ModelMetadata, folds: Sequence[Fold], *, are_folded: bool) -> ModelMetadata:
+    """Return the metadata with the scales that the arrays need, with their folds or without them."""
+    for fold in folds:
+        num = len(fold.means)
+        means, spreads = ((0.0,) * num, (1.0,) * num) if are_folded else (fold.means, fold.spreads)
+        if fold.axes is None and metadata.target is not None:
+            metadata = replace(metadata, target=metadata.target._replace(means=means, spreads=spreads))
+        elif fold.axes is not None and metadata.inputs is not None:
+            metadata = replace(metadata, inputs=metadata.inputs._replace(means=means, spreads=spreads))
+    return metadata
+
+
+def write_metadata(file: Path, metadata: ModelMetadata, folds: Sequence[Fold] = ()) -> None:
+    """Add model metadata to the header of a safetensors file, without loading the arrays.
+
+    Scales that are among the `folds` of the arrays are 0 and 1 in the metadata, which says what a user must still do.
+    """
     temporary = file.with_name(f"{file.name}.new")
     with file.open("rb") as old, temporary.open("wb") as new:
         header = json.loads(old.read(int.from_bytes(old.read(8), "little")))
-        header["__metadata__"] |= {_METADATA_KEY: metadata.as_json()}
+        header["__metadata__"] |= {_METADATA_KEY: _with_scales(metadata, folds, are_folded=True).as_json()}
+        header["__metadata__"] |= {_FOLDS_KEY: msgspec.json.encode(folds).decode()} if folds else {}
         text = json.dumps(header).encode()
         text += b" " * (-len(text) % 8)  # aligns the arrays
         new.write(len(text).to_bytes(8, "little") + text)
@@ -218,11 +251,20 @@ def _other_factor(name: str) -> str:
 def _read_file(file: Path) -> tuple[dict[str, Any], list[str]]:
     """Return the arrays of a file, and notes for the user."""
     if file.suffix.lower() not in torch_files.SUFFIXES:
-        return _read_arrays(file), []
+        return _as_trained(_read_arrays(file), file), []
     try:
         return torch_files.read_state_dict(file)
     except ValueError as error:
         raise ValueError(f"{file}: {error}") from None
+
+
+def _as_trained(arrays: dict[str, Any], file: Path) -> dict[str, Any]:
+    """Take the scales out of an export's layers, because training goes on with scaled samples."""
+    for fold in reversed(_read_folds(file)):
+        if not {fold.weight, fold.bias} <= arrays.keys():
+            raise ValueError(f"{file}: expected {fold.weight} and {fold.bias}, which its metadata names")
+        arrays = fold.undo(arrays)
+    return arrays
 
 
 def _read_arrays(file: Path) -> dict[str, Any]:

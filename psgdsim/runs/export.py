@@ -22,7 +22,9 @@ from psgdsim.models.base import Model
 from psgdsim.runs.results import StoredRun, load_run
 from psgdsim.runs.results.outputs import check_output
 from psgdsim.runs.results.read import merge_user_objects
-from psgdsim.runs.results.trained import rebuild_task, result_params, scaled_outputs_note, with_running_stats
+from psgdsim.runs.results.trained import rebuild_task, result_params, with_running_stats
+from psgdsim.runs.results.unscaled import UnscaledModel, fold_scales, input_moments
+from psgdsim.runs.results.user_terms import scaled_outputs_note
 from psgdsim.runs.sweeps import load_sweep
 from psgdsim.runs.sweeps.table import TABLE_FILE
 from psgdsim.runs.tracking.follow import follow
@@ -92,8 +94,10 @@ def save_model(
     is imported only if you have run it before; import any other yourself.
 
     A folder for `transformers` or `peft` also gets the tokenizer or the image processor, and the class names. The
-    export is reloaded with that library, and kept only if the outputs match the trained model's. With `scale_target`,
-    its last layer is changed to give the target itself; where that is not possible, a warning has the formula.
+    export is reloaded with that library, and kept only if the outputs match the trained model's.
+
+    The first layer is changed to take unscaled columns, or pixels from 0 to 1, and the last to give the target itself.
+    Where the model has no such layer, a warning says what to scale. As `weights`, the file gives the trained arrays.
 
     Args:
         folder: the run folder.
@@ -134,8 +138,12 @@ def save_model(
     try:
         path.parent.mkdir(parents=True, exist_ok=True)
         with tempfile.TemporaryDirectory(prefix=f".{path.name}.", dir=path.parent) as staging, messages_to(announce):
-            writers[to](with_running_stats(run.folder, task, params), Path(staging, path.name))
-            _write_metadata(Path(staging, path.name), _export_metadata(run, task, to, client))
+            arrays = with_running_stats(run.folder, task, params)
+            unscaled = fold_scales(task, arrays) if to == "safetensors" else UnscaledModel(arrays)
+            writers[to](unscaled.params, Path(staging, path.name))
+            metadata = _export_metadata(run, task, to, client)
+            _write_metadata(Path(staging, path.name), metadata, unscaled)
+            _report_scales(task, metadata, unscaled, is_file=to == "safetensors")
             _require_new(path)  # the export may take minutes
             Path(staging, path.name).rename(path)
     except (OSError, ValueError) as error:
@@ -177,17 +185,30 @@ def _export_metadata(run: StoredRun, task: Task, to: str, client: int | str | No
     return metadata if client is None else metadata.after(TrainingStage(run.summary["steps"]))
 
 
-def _write_metadata(path: Path, metadata: ModelMetadata) -> None:
-    """Add the model metadata to an export, and log how inputs and outputs are scaled."""
+def _write_metadata(path: Path, metadata: ModelMetadata, unscaled: UnscaledModel) -> None:
+    """Add the model metadata to an export."""
     if path.is_dir():
         (path / model_metadata.METADATA_FILE).write_text(metadata.as_json(), encoding="utf-8")
     else:
-        weights.write_metadata(path, metadata)
+        weights.write_metadata(path, metadata, unscaled.folds)
     if any(stage.noise and stage.is_seeded for stage in metadata.stages):
         warn("privacy", "the model is not private: a run with seeded noise, such as a simulation, has trained it")
-    if metadata.inputs is not None:
-        logger.info("its inputs are scaled; the file's metadata has their names, means and spreads under `meaning`")
-    if metadata.target is not None and metadata.has_units:
+
+
+def _report_scales(task: Task, metadata: ModelMetadata, unscaled: UnscaledModel, *, is_file: bool) -> None:
+    """Log how an export takes its inputs and gives its outputs; a folder has an image processor for its pixels."""
+    moments = input_moments(task) if is_file else None
+    if unscaled.inputs is not None:
+        inputs = "pixels from 0 to 1" if metadata.inputs is None else f"unscaled {format_list(metadata.inputs.names)}"
+        logger.info(f"its first layer has the run's scaling, so it takes {inputs}")
+    elif moments is not None:
+        means, spreads = (format_list([f"{value:.6g}" for value in moment]) for moment in moments)
+        warn(
+            "export-differs",
+            f"no layer can take over the scaling of its inputs: subtract {means} and divide by {spreads}, as under "
+            "`meaning` in the metadata of a table's model. A PyTorch run's `module()` does that itself",
+        )
+    if metadata.target is not None and (metadata.has_units or unscaled.target is not None):
         logger.info(f"its last layer undoes scale_target, so it gives {metadata.target.names[0]} itself")
     elif metadata.target is not None:
         warn("export-differs", scaled_outputs_note(metadata.target))

@@ -45,7 +45,7 @@ def check_site(scenario: Scenario, name: str) -> list[str]:
     notes = [*source_lines(source), *source_warnings(source)]
     if site.rare_classes:
         text = "some classes are too rare to leave the site; unless another site sends them, write data.classes"
-        notes.append(Diagnostic("suspect-column", text))
+        notes.append(Diagnostic("unseen-classes", text))
     without_classes = replace(dataset, source=replace(source, classes=[]))  # other sites may have more
     return [
         describe_inputs(scenario, name),

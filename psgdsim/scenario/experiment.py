@@ -46,7 +46,7 @@ from psgdsim.scenario.building.device_memory import DeviceMemory, worker_memory
 from psgdsim.scenario.building.flops import BatchTimeReason, resolve_flops_by_size
 from psgdsim.scenario.building.initial_metadata import task_metadata
 from psgdsim.scenario.building.memory import check_memory
-from psgdsim.scenario.building.model import build_model, build_partition, inherited_metadata, load_data
+from psgdsim.scenario.building.model import build_model_for_data, build_partition, inherited_metadata, load_data
 from psgdsim.scenario.building.network import simulated_network
 from psgdsim.scenario.building.privacy import (
     has_noise,
@@ -534,7 +534,7 @@ def build(
             f"scenario {scenario.name!r}: target_accuracy needs test samples and a model that classifies; got data "
             f"{scenario.data.kind!r} and model {scenario.model.kind!r}"
         )
-    model = build_model(scenario, dataset)
+    model, dataset = build_model_for_data(scenario, dataset, trained or inherited)
     check_own_code(scenario, model, strategy)
     task = Task(
         model=model,

@@ -6,11 +6,11 @@ import functools
 import itertools
 import mmap
 import tempfile
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Any, Final
+from types import MappingProxyType
+from typing import Any, Final, NamedTuple
 
-from psgdsim.base.libraries.extras import install_command
 from psgdsim.base.tables import cells
 from psgdsim.base.tables.cells import Cells, TableChunk, TableReadOptions, columns_from_values, has_long_ids
 from psgdsim.base.tables.lines import first_bytes
@@ -20,21 +20,69 @@ _FEATHER_MAGIC: Final = b"ARROW1"
 MAGIC_BYTES: Final = (_PARQUET_MAGIC, _FEATHER_MAGIC, b"\xff\xff\xff\xff")
 
 
+class StatedTypes(NamedTuple):
+    """What a file says about its columns besides their cells.
+
+    Attributes:
+        categories: the categories of each categorical column, in their order.
+        index_columns: the columns that are the index of a data frame.
+    """
+
+    categories: Mapping[str, Sequence[str]] = MappingProxyType({})
+    index_columns: Sequence[str] = ()
+
+
+def read_stated_types(path: Path) -> StatedTypes:
+    """Return the types that a file states; a `ValueError` begins with the path."""
+    from pyarrow import types
+
+    if (batch := next(_read_batches([path]), None)) is None:
+        return StatedTypes()
+    columns = zip(batch.schema.names, batch.columns, strict=True)
+    categories = {name: _category_names(column) for name, column in columns if types.is_dictionary(column.type)}
+    index = (batch.schema.pandas_metadata or {}).get("index_columns", ())
+    return StatedTypes(categories, [name for name in index if isinstance(name, str)])  # a range has no column
+
+
+def _category_names(column: Any) -> list[str]:
+    """Return the categories of a column, spelled as its cells would be without them: 2.0 is `2`."""
+    [(_, names)] = columns_from_values("", column.dictionary.to_pylist())
+    return list(cells.as_texts(names))
+
+
+def columns_of_table(table: Any) -> dict[str, Cells]:
+    """Return the cells of a table of pyarrow that is in memory."""
+    columns: dict[str, Cells] = {}
+    for name, chunks in zip(table.schema.names, table.columns, strict=True):
+        column = chunks.combine_chunks()
+        columns |= _convert_column(name, column, functools.partial(_first_value, [column]))
+    return columns
+
+
+def _first_value(parts: Iterable[Any]) -> Any:
+    """Return the first value in the parts of a column that is not null."""
+    known = (part.drop_null() for part in parts)
+    return next((part[0].as_py() for part in known if len(part)), None)
+
+
 def read_chunks(path: Path, options: TableReadOptions) -> Iterator[TableChunk]:
-    """Yield the rows of a file, without the index of pandas."""
+    """Yield the rows of a file, without an unnamed index of pandas unless that has dates."""
 
     @functools.cache
     def first_value(name: str) -> Any:
-        columns = (batch[name].drop_null() for batch in _read_batches([path]) if name in batch.schema.names)
-        return next((column[0].as_py() for column in columns if len(column)), None)
+        return _first_value(batch[name] for batch in _read_batches([path]) if name in batch.schema.names)
 
     def to_chunk(batch: Any) -> TableChunk:
         columns: dict[str, Cells] = {}
         for name, column in zip(batch.schema.names, batch.columns, strict=True):
             if options.keeps_values and options.is_wanted(name):
                 columns[name] = column.to_pylist()
-            elif not name.startswith("__index_level_"):
-                columns |= _convert_column(name, column, first_value) if options.is_wanted(name) else [(name, ())]
+            elif name.startswith("__index_level_") and not str(column.type).startswith(("timestamp", "date")):
+                continue
+            elif options.is_wanted(name):
+                columns |= _convert_column(name, column, functools.partial(first_value, name))
+            else:
+                columns[name] = ()
         return TableChunk(columns)
 
     for batch in _read_batches([path]):
@@ -45,7 +93,7 @@ def read_chunks(path: Path, options: TableReadOptions) -> Iterator[TableChunk]:
             raise ValueError(f"{path}:{error}") from None
 
 
-def _convert_column(name: str, column: Any, first_value: Callable[[str], Any]) -> Iterator[tuple[str, Cells]]:
+def _convert_column(name: str, column: Any, first_value: Callable[[], Any]) -> Iterator[tuple[str, Cells]]:
     from pyarrow import types
 
     column = column.dictionary_decode() if types.is_dictionary(column.type) else column
@@ -57,7 +105,7 @@ def _convert_column(name: str, column: Any, first_value: Callable[[str], Any]) -
             return iter([(name, numbers)])
     is_vector = hasattr(column.type, "value_type") and types.is_floating(column.type.value_type)
     values = column.to_numpy(zero_copy_only=False).tolist() if is_vector else column.to_pylist()  # many times as fast
-    return columns_from_values(name, values, first_value(name) if types.is_nested(column.type) else None)
+    return columns_from_values(name, values, first_value() if types.is_nested(column.type) else None)
 
 
 def map_table(files: Sequence[Path]) -> Any:
@@ -86,10 +134,8 @@ def map_table(files: Sequence[Path]) -> Any:
 
 
 def _read_batches(files: Sequence[Path]) -> Iterator[Any]:
-    try:
-        import pyarrow
-    except ImportError:
-        raise ValueError(f"{files[0]}: this file needs pyarrow: {install_command('parquet')}") from None
+    import pyarrow
+
     for file in files:
         try:
             yield from _read_file_batches(file)

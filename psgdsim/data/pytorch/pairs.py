@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import weakref
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from typing import Any, Final
 
 from psgdsim.base.arrays.trees import shape_struct
@@ -35,9 +36,10 @@ def as_lazy_dataset(samples: TorchSamples, num_outputs: int | None) -> Dataset:
     reader = TorchSampleReader(
         pairs.draw, _make_jittable_draw(weakref.proxy(pairs)), keeps_axes=has_images and not pairs.is_tensor
     )
-    return Dataset(
+    data = Dataset(
         inputs[0], targets[0], inputs[1], targets[1], pairs.num_outputs, has_images=has_images, reader=reader
     )
+    return replace(data, pixel_unit=255 if pairs.is_scaled else 1 if reader.keeps_axes else None)
 
 
 class _PairReader:

@@ -96,7 +96,7 @@ def list_data_files(folder: Path, source: DataProvenance) -> list[Path]:
     for file in entries:
         if not file.is_file():
             source.skip("cannot be read", [file])
-            source.warn("unread-files", f"{file} is a broken link, or cannot be read")
+            source.refuse(f"{file} is a broken link, or cannot be read: mend it, or move it out of {folder}")
         elif COMPRESSION_SUFFIX.search(file.name) and COMPRESSION_SUFFIX.sub("", str(file)) in names:
             source.skip("compressed copy", [file])
         else:

@@ -27,6 +27,12 @@ _ANY_WORD: Final = re.compile(r"t10k|[A-Z]?[a-z]+|[A-Z]+(?![a-z])")
 _SPLIT_SUFFIXES: Final = {"t": "test", "te": "test", "tr": "train"}
 """As in LIBSVM's collection: `a9a` and `a9a.t`."""
 
+_TEST_FOR_TRAIN: Final = tuple(
+    (case(train), case(test))
+    for train, test in (("training", "testing"), ("training", "test"), ("train", "test"))
+    for case in (str.lower, str.title, str.upper)
+)
+
 
 def splits_in_name(name: str) -> list[str]:
     """Return `train`, `test` or `val` for each whole word of a name that denotes a split.
@@ -130,9 +136,12 @@ def group_by_split(items: Sequence[T], splits: Sequence[str | None], source: Dat
     if train:
         source.skip("in no split", unnamed)
         if 2 * len(unnamed) > len(items):
-            source.warn("unread-files", f"most files are in no split, and are not read: {format_list(unnamed, 3)}")
+            source.refuse(
+                f"most files are in no split, and would not be read: {format_list(unnamed, 3)}; add train or test to "
+                "their names, or name the files to read as path and test_path"
+            )
     elif not unnamed:
-        source.warn("suspect-data", f"no split is named for training, so {format_list(val, 3)} is trained on")
+        source.guess(f"no split is named for training, so {format_list(val, 3)} is trained on")
         return FileSplits(val, [test])
     return FileSplits(train or unnamed, [files for files in (test, val) if files])
 
@@ -142,9 +151,21 @@ def files_by_split(files: Sequence[Path], folder: Path, source: DataProvenance) 
     return group_by_split(files, infer_splits([file.relative_to(folder).as_posix() for file in files]), source)
 
 
-def warn_of_test_file(file: Path, source: DataProvenance) -> None:
-    """Warn if a file is split at random although the published test file is in the same folder."""
+def find_test_file(file: Path) -> Path | None:
+    """Return the published test file beside a file to train on: `test.csv` for `train.csv`, `a9a.t` for `a9a`."""
     plain = COMPRESSION_SUFFIX.sub("", file.name)
-    names = (f"{plain}.t{file.name[len(plain) :]}", file.name.replace("train", "test"))
-    if name := next((name for name in names if name != file.name and file.with_name(name).exists()), None):
-        source.warn("unread-files", f"{name} beside {file} is not read: to test with it, set test_path")
+    names = [f"{plain}.t{file.name[len(plain) :]}"]
+    if "train" in splits_in_name(file.name):
+        names += [file.name.replace(train, test) for train, test in _TEST_FOR_TRAIN]
+    if plain.endswith(".data"):  # as in the UCI repository
+        names.append(file.name.replace(".data", ".test"))
+    if not file.is_file():
+        return None
+    others = (file.with_name(name) for name in names if name != file.name)
+    return next(filter(Path.is_file, others), None)
+
+
+def warn_of_test_file(file: Path, source: DataProvenance) -> None:
+    """Refuse to split a file at random if the published test file is in the same folder."""
+    if (test := find_test_file(file)) is not None:
+        source.refuse(f"{test.name} beside {file} would not be read: name it as data.test_path")

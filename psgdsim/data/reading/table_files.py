@@ -10,16 +10,19 @@ from typing import Final
 
 from psgdsim.base.errors import format_list
 from psgdsim.base.tables import arrays, leaf, workbooks
+from psgdsim.base.tables.cells import as_texts
 from psgdsim.base.tables.formats import detect_format
+from psgdsim.base.tables.reading import read_chunks
+from psgdsim.data.labels import normalize_label
 from psgdsim.data.reading.files import is_documentation, list_data_files
 from psgdsim.data.reading.published_splits import (
     COMPRESSION_SUFFIX,
     FileSplits,
     files_by_split,
+    find_test_file,
     group_by_split,
     infer_splits,
     strip_split_name,
-    warn_of_test_file,
 )
 from psgdsim.data.source import DataProvenance
 
@@ -51,8 +54,12 @@ class TableFile:
         return f"{self.path} ({', '.join(self.parts)})" if self.parts else str(self.path)
 
 
-def find_tables(path: str, test_path: str | None, source: DataProvenance) -> FileSplits[TableFile]:
+def find_tables(
+    path: str, test_path: str | None, source: DataProvenance, *, looks_beside: bool = False
+) -> FileSplits[TableFile]:
     """Return the tables to read in a file or folder, by split, and record the skipped files.
+
+    With `looks_beside`, a published test file beside a file is a candidate for testing.
 
     Raises:
         ValueError: there is no table; the message begins with the path.
@@ -60,8 +67,8 @@ def find_tables(path: str, test_path: str | None, source: DataProvenance) -> Fil
     splits = _find_splits(Path(path), source)
     if test_path is not None:
         return splits.with_test_files(_find_splits(Path(test_path), source), source)
-    if not splits.held_out and Path(path).is_file():
-        warn_of_test_file(Path(path), source)
+    if looks_beside and not splits.held_out and (test := find_test_file(Path(path))):
+        return FileSplits(splits.train, [_find_splits(test, source).train])
     return splits
 
 
@@ -72,9 +79,7 @@ def _find_splits(path: Path, source: DataProvenance) -> FileSplits[TableFile]:
             return _sheet_splits(path, source)
         return _array_splits(path, source) if kind == "numpy" else FileSplits([TableFile(path)])
     splits = files_by_split(leaf_files(path, source) or _list_tables(path, source), path, source)
-    train, *held_out = (
-        [*map(TableFile, _keep_best_format(files, source))] for files in (splits.train, *splits.held_out)
-    )
+    train, *held_out = ([*map(TableFile, _without_copies(files, source))] for files in (splits.train, *splits.held_out))
     return FileSplits(train, held_out)
 
 
@@ -111,18 +116,40 @@ def _is_libsvm(file: Path) -> bool:
         return False
 
 
-def _keep_best_format(files: Sequence[Path], source: DataProvenance) -> list[Path]:
-    """Return a split's files in the best available format; other formats are usually copies or metadata."""
+def _without_copies(files: Sequence[Path], source: DataProvenance) -> list[Path]:
+    """Return a split's files in the best format, and those in other formats that have further rows."""
     best = min(map(_format_priority, files))
     used = [file for file in files if _format_priority(file) == best]
     others = [file for file in files if _format_priority(file) != best]
-    source.skip("another format is read", others)
-    stems = {file.name.partition(".")[0] for file in used}
-    if unmatched := [file for file in others if file.name.partition(".")[0] not in stems]:
-        source.warn(
-            "unread-files", f"only files in the format of {used[0].name} are read, not {format_list(unmatched, 3)}"
-        )
+    for file in sorted(others, key=_format_priority):
+        if reason := _reason_to_skip(file, used):
+            source.skip(reason, [file])
+        else:
+            used.append(file)
     return used
+
+
+def _reason_to_skip(file: Path, used: Sequence[Path]) -> str:
+    """Return why a file adds no rows to those that are used; empty if it does."""
+    if file.name.partition(".")[0] in {other.name.partition(".")[0] for other in used}:
+        return "another format is read"
+    try:
+        row = _first_row(file)
+    except ValueError:
+        if file.suffix.lower() != ".json":  # JSON beside tables usually describes them
+            raise
+        return "not a table"
+    known = list(map(_first_row, used))
+    if 2 * len(row.keys() & known[0].keys()) < len(known[0]):
+        return "other columns"
+    return "another format is read" if row in known else ""
+
+
+def _first_row(file: Path) -> dict[str, object]:
+    """Return the first row of a table, in a form that does not depend on the file's format."""
+    columns = next(read_chunks(file, bool)).columns
+    labels = {name: normalize_label(next(iter(as_texts(cells[:1])), "")) for name, cells in columns.items()}
+    return {name: f"{label:.5g}" if isinstance(label, float) else label for name, label in labels.items()}
 
 
 def _sheet_splits(path: Path, source: DataProvenance) -> FileSplits[TableFile]:

@@ -57,7 +57,7 @@ class SiteFacts(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_de
         assert data.source is not None
         splits = data.train_inputs, data.train_targets, data.test_inputs, data.test_targets
         is_streamed = any(isinstance(rows, StreamedRows) for rows in splits)
-        codes = tuple(sorted({data.source.warning_codes.get(text, "suspect-data") for text in data.source.warnings}))
+        codes = tuple(sorted(set(data.source.warning_codes.values())))
         dropped, filled = dict(data.source.dropped), dict(data.source.filled)
         return cls(name, *sizes, digest, is_streamed, dropped, filled, codes, sample_hash)
 

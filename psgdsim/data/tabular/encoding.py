@@ -6,13 +6,16 @@ import contextlib
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import cached_property
-from typing import NamedTuple
+from typing import Final, NamedTuple
+
+import msgspec
 
 from psgdsim.base.errors import SiteError, format_count, format_list, format_value
 from psgdsim.base.lazy import np
 from psgdsim.base.tables.cells import HEADER_GUESS, as_numbers, as_texts, has_long_ids, is_number
 from psgdsim.base.user_code.content_hash import content_digest
 from psgdsim.data.base import Dataset
+from psgdsim.data.hold_out import HoldOut
 from psgdsim.data.labels import places_among
 from psgdsim.data.language.tokens import Vocabulary
 from psgdsim.data.rare_words import MIN_SAMPLES, WordCounts, identifier_error
@@ -23,22 +26,26 @@ from psgdsim.data.tabular.missing import record_missing
 from psgdsim.data.tabular.moments import ColumnMoments, column_moments, scaling_moments, without_rare_values
 from psgdsim.data.tabular.reading import Request, read_table
 from psgdsim.data.tabular.review import review_columns
-from psgdsim.data.tabular.samples import choose_samples
+from psgdsim.data.tabular.samples import SortBy, choose_samples
 from psgdsim.data.tabular.store import ColumnEncoder
 from psgdsim.data.tabular.summary import MAX_CLASSES, ColumnSummary, TableForm, TableSummary
 
 RowReader = Callable[["np.ndarray"], "np.ndarray"]
 """Maps rows of the matrix to the model's inputs."""
 
+_MAX_OFFSET: Final = 1e5
+"""A target whose mean is more standard deviations than this from 0 keeps fewer than two digits in float32."""
+
 
 class TableOptions(NamedTuple):
     """The arguments of `table` that turn rows into samples; `tokens` has the tokenizer and the length for `text`."""
 
     predict: str | None
-    test_share: float
+    hold_out: HoldOut
     is_series: bool
     window: int | None
-    scale_target: bool
+    sort_by: SortBy
+    scale_target: bool | None
     standardize: bool
     stream: bool | None
     tokens: tuple[str | None, int] | None
@@ -50,7 +57,9 @@ class TableReader:
     def __init__(self, request: Request, options: TableOptions, *, is_site: bool = False) -> None:
         self._request, self._options = replace(request, is_site=is_site), options
         self._table = table = read_table(self._request)
-        self._samples = choose_samples(table, options.test_share, options.window, is_series=options.is_series)
+        self._samples = choose_samples(
+            table, options.hold_out, options.window, options.sort_by, is_series=options.is_series
+        )
         self._targets = table.values(table.target)[self._samples.rows]
         self._features = [
             column
@@ -81,8 +90,17 @@ class TableReader:
         if self._request.is_site:
             self._check_titles()
             self._refuse_identifiers()
-        form = TableForm(options.window, options.standardize, options.scale_target, *options.tokens or (None, None))
         classes = self._summarize_classes()
+        target = self._summarize_target()
+        is_shifted = classes is None and options.scale_target is None and self._has_offset and not self._request.is_site
+        if is_shifted:  # a spread of 1 keeps the loss in the target's units
+            moments_of_target = self._target_moments()
+            target = ColumnSummary(
+                target.name, target.kind, moments=msgspec.structs.replace(moments_of_target, variance=1.0)
+            )
+            self.source.guess(f"the model learns {format_value(target.name)} less its mean, which float32 needs")
+        is_scaled = bool(options.scale_target) or is_shifted
+        form = TableForm(options.window, options.standardize, is_scaled, *options.tokens or (None, None))
         if options.tokens is None:
             statistics = np.transpose(table.statistics(scaling_moments, samples.rows[np.sort(samples.train)])).tolist()
             moments = dict(zip(table.columns, statistics, strict=True))
@@ -91,7 +109,6 @@ class TableReader:
             columns = [ColumnSummary(self._features[0].name, "text")]
         left_out = {name: name in table.left_out for name in self._request.leave_out}
         num_sparse_rows = len(samples.train) if table.is_sparse else None
-        target = self._summarize_target()
         return TableSummary(form, tuple(columns), target, classes, left_out, num_sparse_rows)
 
     def word_counts(self) -> list[WordCounts]:
@@ -201,6 +218,12 @@ class TableReader:
     def _target_moments(self) -> ColumnMoments:
         return _as_moments([*np.ravel(column_moments(self._targets[:, None], self._samples.train)).tolist(), False])
 
+    @property
+    def _has_offset(self) -> bool:
+        """Whether the target varies too little for its size to be kept as float32."""
+        moments = self._target_moments()
+        return moments.variance > 0 and abs(moments.mean) > _MAX_OFFSET * moments.std
+
     def _written_scale(self, name: str) -> ColumnMoments | None:
         if name not in self._request.scales:
             return None
@@ -226,12 +249,16 @@ class TableReader:
         table, values, predict = self._table, self._targets, self._options.predict
         column = table.target
         if column.kind != "text":
-            if predict == "number" or np.any(values % 1) or len(names := np.unique(values)) > MAX_CLASSES:
+            if predict == "number" or np.any(values % 1) or not self._may_be_classes(names := np.unique(values)):
                 return None
             return names, np.searchsorted(names, values)
         if predict == "number":
             invalid = min(column.codes, key=is_number, default="")
             raise table.error(f"{column.name}: expected numbers; got {format_value(invalid)}")
+        if table.class_order:
+            stated = [name for name in table.class_order if name in column.codes]
+            places = {name: place for place, name in enumerate(dict.fromkeys([*stated, *column.codes]))}
+            return np.array(list(places), object), np.array([places[name] for name in column.codes])[values.astype(int)]
         names = np.array(list(column.codes), object)
         with contextlib.suppress(ValueError):  # 2 comes before 10, and 2.0 is the same class
             numbers = as_numbers(list(column.codes), table.decimal_mark)
@@ -239,6 +266,12 @@ class TableReader:
                 names = numbers
         names, classes = np.unique(names, return_inverse=True)
         return names, classes[values.astype(int)]
+
+    def _may_be_classes(self, numbers: np.ndarray) -> bool:
+        """Whether the distinct whole numbers of a target are few, or count the outputs of a classifier."""
+        demand = self._options.hold_out.demand
+        is_classifier = demand is not None and demand.targets == "classes" and not demand.is_site
+        return len(numbers) <= MAX_CLASSES or (is_classifier and numbers[0] in (0, 1) and (np.diff(numbers) == 1).all())
 
     @property
     def _target_place(self) -> str:
@@ -273,7 +306,7 @@ class TableReader:
             some_rows(lambda ids: read(rows[sources(ids)]), ids, stream=self._options.stream) for ids in (train, test)
         )
         data = summary.as_dataset((train_inputs, targets[train], test_inputs, targets[test]), table.source)
-        review_columns(table, self._features, len(rows))
+        review_columns(table, self._features, len(rows), (*self._request.keep, *self._request.categories))
         if self._request.is_site:
             self._review_withheld(summary)
         if self._options.tokens is None:
@@ -281,15 +314,14 @@ class TableReader:
         return replace(data, train_groups=groups[train], test_groups=groups[test]) if table.group else data
 
     def _review_withheld(self, summary: TableSummary) -> None:
-        """Warn of the rare words that no site has sent; refuse numbers for which no site has sent a scale."""
+        """Record the rare words that no site has sent; refuse numbers for which no site has sent a scale."""
         agreed = {column.name: column for column in summary.columns}
         for column in (column for column in self._features if column.kind == "text"):
             if num := places_among(list(column.codes), agreed[column.name].words, None).count(-1):
-                self.source.warn(
-                    "suspect-column",
+                self.source.guess(
                     f"the column {format_value(column.name)} has {format_count(num, 'word')} that fewer than "
                     f"{MIN_SAMPLES} samples share; these stay at the site, and count as missing unless "
-                    "data.categories lists them",
+                    "data.categories lists them"
                 )
         scaled = [*summary.columns, *([summary.target] if summary.target_scale else ())]
         unscaled = [column.name for column in scaled if column.kind in ("number", "date") and column.moments.count == 0]
@@ -311,11 +343,10 @@ class TableReader:
             return np.asarray(summary.classes.renumber(_class_names(found[0]), self._target_place)[found[1]])
         if (scale := summary.target_scale) is not None:
             return np.asarray((values - scale.means[0]) / scale.spreads[0], np.float32)
-        if abs((moments := self._target_moments()).mean) > 1e5 * moments.std:
-            table.source.warn(
-                "suspect-column",
-                f"{format_value(table.target.name)} varies too little for its size to be kept as float32: set "
-                "scale_target: true",
+        if self._has_offset:
+            table.source.refuse(
+                f"{format_value(table.target.name)} varies too little for its size to be kept as float32: write "
+                "`data.scale_target: true`"
             )
         return np.asarray(values, np.float32)
 

@@ -1,4 +1,4 @@
-"""Report a table's missing and infinite cells, which are replaced before reaching the model."""
+"""Report a table's missing cells, which are filled in, and refuse infinite ones."""
 
 from __future__ import annotations
 
@@ -31,10 +31,9 @@ def record_missing(table: EncodedTable, features: Sequence[ColumnEncoder], rows:
     if cells := _format_counts(categorical, missing):
         table.source.guess(f"no category for missing words ({cells})")
     if cells := _format_counts(numeric, infinite):
-        table.source.warn(
-            "suspect-column",
-            f"infinite numbers count as missing, and become the column's mean ({cells}): replace them, or name the "
-            "column in leave_out",
+        table.source.refuse(
+            f"{table.path}: expected finite numbers; got infinite ones ({cells}): replace them, empty the cells to "
+            "count them as missing, or name the column in leave_out"
         )
 
 

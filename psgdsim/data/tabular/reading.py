@@ -6,7 +6,7 @@ import contextlib
 import hashlib
 import itertools
 import math
-import re
+from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -15,22 +15,27 @@ from typing import Any, Final, NamedTuple
 from psgdsim.base.errors import DatasetError, SiteError, format_value
 from psgdsim.base.lazy import np
 from psgdsim.base.system.limits import address_limit
-from psgdsim.base.tables import bulk, libsvm
+from psgdsim.base.tables import arrow, bulk, libsvm
 from psgdsim.base.tables.cells import MISSING_TEXT, TableChunk, TableReadOptions, as_texts
 from psgdsim.base.tables.formats import detect_format
 from psgdsim.base.tables.reading import check_column, read_chunks
 from psgdsim.data.reading import cache as table_cache
+from psgdsim.data.reading.published_splits import FileSplits
 from psgdsim.data.reading.table_files import TableFile, find_tables
 from psgdsim.data.source import DataProvenance
+from psgdsim.data.tabular.repairs import has_identifier_title, merge_spellings, numbers_the_rows
 from psgdsim.data.tabular.store import ColumnEncoder, infer_column_kind, store_rows
+from psgdsim.data.tabular.titles import TIME_NAMES, KnownNames, named_target
 
 MAX_CATEGORIES: Final = 1000
 """The maximum number of distinct texts in a feature column; each becomes an input."""
 
-TIME_NAMES: Final = re.compile(r"t|time|timestamp|date|datetime|year|unix(_?time)?", re.IGNORECASE)
-"""Columns of numbers that say when a row was measured."""
+_DOUBTFUL_MARKS: Final = frozenset({"na", "n/a", "-", "null"})
+"""Marks of missing values that are also the names of classes, such as North America."""
 
-_TARGET_NAMES: Final = re.compile(r"labels?|target|class|y", re.IGNORECASE)
+_MAX_DOUBTFUL_SHARE: Final = 0.02
+"""More rows than this with such a mark as their target may well be a class."""
+
 _HIDDEN_LABELS: Final = frozenset({"-1", "-1.0"})
 """The label of every test sample in data sets that do not publish test labels."""
 
@@ -58,6 +63,20 @@ class Request:
     scales: Mapping[str, tuple[float, float]] = field(default_factory=dict)
     is_site: bool = False
     indices: range | None = None
+    has_numbers: bool = False  # to predict
+    keep: Sequence[str] = ()
+    sort_by: str | None = None
+    looks_beside: bool = False  # for a test file
+
+    @property
+    def named_columns(self) -> list[str]:
+        """The columns that the table must have, besides those of `leave_out`."""
+        single = (self.target, self.group, self.text, self.sort_by)
+        return [*self.as_text, *self.categories, *self.scales, *self.keep, *filter(None, single)]
+
+    def find_files(self, source: DataProvenance) -> FileSplits[TableFile]:
+        """Return the files to read."""
+        return find_tables(self.path, self.test_path, source, looks_beside=self.looks_beside)
 
     def with_written(
         self, classes: Sequence[str], categories: Mapping[str, Sequence[str]], scales: Mapping[str, tuple[float, float]]
@@ -81,6 +100,7 @@ class EncodedTable(NamedTuple):
     cache_entry: Path | None = None  # in the cache
     left_out: Sequence[str] = ()  # the columns of `leave_out` that the table has
     is_sparse: bool = False  # an absent column is 0
+    class_order: Sequence[str] = ()  # if the target's type states one
 
     def values(self, column: ColumnEncoder) -> np.ndarray:
         """Return one column of the matrix."""
@@ -126,7 +146,7 @@ def _parse_table(request: Request) -> EncodedTable:
 
 def _cache_entry(request: Request) -> Path | None:
     source = DataProvenance()
-    splits = find_tables(request.path, request.test_path, source)
+    splits = request.find_files(source)
     if detect_format(splits.train[0].path) in ("arrow", "numpy"):  # these are read as fast as the cache
         return None
     try:
@@ -143,7 +163,7 @@ def _table_metadata(table: EncodedTable) -> dict[str, Any]:
         "columns": [vars(column) for column in table.columns],
         "places": [column and table.columns.index(column) for column in (table.target, table.group)],
         "mark": table.decimal_mark,
-        "form": {"left_out": table.left_out, "is_sparse": table.is_sparse},
+        "form": {"left_out": table.left_out, "is_sparse": table.is_sparse, "class_order": table.class_order},
         "source": vars(table.source),
     }
 
@@ -162,7 +182,8 @@ def _restore_table(path: str, matrix: np.ndarray, metadata: dict[str, Any]) -> E
 class _TableReader:
     def __init__(self, request: Request, *, is_bulk: bool) -> None:
         self.request, self.source = request, DataProvenance()
-        self.splits = find_tables(request.path, request.test_path, self.source)
+        self.splits = request.find_files(self.source)
+        self.names = KnownNames([*request.leave_out, *request.named_columns])
         self.options = TableReadOptions(
             header=request.header,
             is_numeric=self._is_numeric if is_bulk else None,
@@ -170,11 +191,19 @@ class _TableReader:
             text=request.text,
         )
         self.only_columns: set[str] | None = None
-        if detect_format(self.splits.train[0].path) == "libsvm":  # a test file may lack the last features
+        self.format = detect_format(self.splits.train[0].path)
+        if self.format == "libsvm":  # a test file may lack the last features
             files = itertools.chain(self.splits.train, *self.splits.held_out)
             indices = request.indices or libsvm.feature_indices(file.path for file in files)
             self.options = replace(self.options, indices=indices)
-        self.time_columns = self._left_out_time_columns() if request.is_series and request.leave_out else []
+        stated = arrow.read_stated_types(self.splits.train[0].path) if self.format == "arrow" else arrow.StatedTypes()
+        self.categories = dict(zip(self.names.names_of(stated.categories), stated.categories.values(), strict=True))
+        # As in pandas, an index labels the rows, and is no input.
+        used = {*request.named_columns} - {request.sort_by}
+        index = [name for name in self.names.names_of(stated.index_columns) if name not in used]
+        self.leave_out = {*request.leave_out, *index}
+        self.time_columns = self._left_out_time_columns() if request.is_series and self.leave_out else []
+        self.doubtful_marks: Counter[str] = Counter()
         self.one_hot: list[str] = []
         self.literal_columns = request.as_text
         self.target = request.target or ""
@@ -184,12 +213,21 @@ class _TableReader:
         train = self._read_pieces(self.splits.train, is_recorded=True)
         file, first = next(train)
         self._choose_target(file, first)
-        self.literal_columns = (*self.literal_columns, *first.literal)
+        self.names = self.names.including(first.columns)
+        if request.has_numbers:
+            self.categories.pop(self.target, None)
+        self.literal_columns = (*self.literal_columns, *first.literal, *self.categories)
         first = self._collapse_one_hot(file, first)
         self._check_named_columns(file, first)
         group = request.group or (first.group if first.group not in (self.target, *request.leave_out) else None)
         if request.text is not None:
-            self.only_columns = {request.text, self.target, *self.one_hot, *filter(None, [group])}
+            self.only_columns = {
+                request.text,
+                self.target,
+                *self.one_hot,
+                *filter(None, [group, request.sort_by]),
+                *self.time_columns,
+            }
         columns = {name: self._make_column(name, group) for name in filter(self._is_wanted, first.columns)}
         test = self._read_pieces(self.splits.choose_test_files(source, self._has_labels), is_recorded=True)
         splits = (
@@ -201,12 +239,56 @@ class _TableReader:
         grouping = columns[group] if group else None
         table = EncodedTable(request.path, matrix, num_train, encoders, target, grouping, first.decimal_mark, source)
         left_out = [name for name in request.leave_out if name in first.columns]
-        return table._replace(left_out=left_out, is_sparse=self.options.indices is not None)
+        self._merge_spellings(table)
+        self._leave_out_row_numbers(table)
+        self._refuse_doubtful_targets(table)
+        class_order = () if request.is_site else self.categories.get(self.target, ())
+        return table._replace(left_out=left_out, is_sparse=self.options.indices is not None, class_order=class_order)
+
+    def _merge_spellings(self, table: EncodedTable) -> None:
+        request = self.request
+        for place, column in enumerate(table.columns):
+            are_categories = column is not table.group and column.name != request.text and not column.is_left_out
+            if column.kind == "text" and are_categories:
+                listed = request.classes if column is table.target else request.categories.get(column.name, ())
+                merge_spellings(column, table.matrix[:, place], table.num_train, listed, self.source)
+
+    def _leave_out_row_numbers(self, table: EncodedTable) -> None:
+        inputs = [column for column in table.columns if column not in (table.target, table.group)]
+        inputs = [column for column in inputs if not column.is_left_out and column.name != self.request.text]
+        has_titles = self.format not in ("numpy", "libsvm")
+        for column in inputs if has_titles else ():
+            if column.name in (*self.request.keep, *self.request.categories, *self.request.scales):
+                continue
+            place = table.columns.index(column)
+            is_first = place == 0 and len(inputs) > 1
+            if numbers_the_rows(column, table.matrix[: table.num_train, place], is_first=is_first):
+                column.is_left_out = True
+                self.source.guess(f"{format_value(column.name)} only numbers the rows, and is no input (keep)")
+        for column in (column for column in inputs if not column.is_left_out and len(column.codes) > MAX_CATEGORIES):
+            raise ValueError(
+                f"{table.path}: the column {format_value(column.name)} has {len(column.codes)} different texts; "
+                f"expected at most {MAX_CATEGORIES}: name it in leave_out or group"
+            )
+
+    def _refuse_doubtful_targets(self, table: EncodedTable) -> None:
+        """Refuse to drop rows whose target is infinite, or a mark that may be a class."""
+        target, name = table.target, format_value(self.target)
+        if num := self.source.dropped.get(f"an infinite value in the column {name}"):
+            self.source.refuse(f"{table.path}: {name}: expected finite numbers; got {num:,} infinite: mend those rows")
+        if target.kind != "text" or self.request.classes:
+            return
+        for mark, num in self.doubtful_marks.items():
+            if mark not in target.codes and num > max(2, _MAX_DOUBTFUL_SHARE * len(table.matrix)):
+                self.source.refuse(
+                    f"{table.path}: {name} is {mark!r} in {num:,} rows, which may be a class or a missing value: write "
+                    f"`data.as_text: [{name}]` for a class, or list the others in data.classes to drop these rows"
+                )
 
     def _check_named_columns(self, file: TableFile, first: TableChunk) -> None:
         request = self.request
-        needed = (*request.as_text, *request.categories, *request.scales, self.target, request.group, request.text)
-        for name in filter(None, needed if request.is_site else (*request.leave_out, *needed)):
+        needed = (self.target, *request.named_columns)
+        for name in needed if request.is_site else (*request.leave_out, *needed):
             try:
                 check_column(file.path, first, name)
             except ValueError as error:
@@ -216,15 +298,22 @@ class _TableReader:
                 public = f"data table: {request.path} lacks the column {format_value(name)}"
                 raise SiteError(public, f"data table: {error}") from None
 
-    def _is_numeric(self, name: str) -> bool:
-        request = self.request
+    def _is_numeric(self, title: str) -> bool:
+        request, name = self.request, self.names.likely_name(title)
         is_class = request.has_classes and request.target in (None, name)
         return not is_class and name not in (*request.as_text, *request.categories, request.group, request.text)
 
     def _is_wanted(self, name: str) -> bool:
         if self.only_columns is not None:
             return name in self.only_columns
-        return name not in self.request.leave_out or name in (self.target, self.request.group, *self.time_columns)
+        return name not in self.leave_out or name in (self.target, self.request.group, *self.time_columns)
+
+    def _may_be_wanted(self, title: str) -> bool:
+        return self._is_wanted(title) or self._is_wanted(self.names.likely_name(title))
+
+    def _with_known_names(self, piece: TableChunk) -> TableChunk:
+        names = dict(zip(piece.columns, self.names.names_of(piece.columns), strict=True))
+        return piece._replace(columns={names[title]: cells for title, cells in piece.columns.items()})
 
     def _read_pieces(
         self, files: Sequence[TableFile], *, is_recorded: bool = False
@@ -233,18 +322,22 @@ class _TableReader:
         if is_recorded:
             options = replace(options, on_guess=self.source.guesses.append, on_drop=self.source.drop)
         for file in files:
-            for piece in read_chunks(file.path, self._is_wanted, replace(options, parts=file.parts)):
-                yield file, self._collapse_one_hot(file, piece)
+            for piece in read_chunks(file.path, self._may_be_wanted, replace(options, parts=file.parts)):
+                yield file, self._collapse_one_hot(file, self._with_known_names(piece))
 
     def _require_same_columns(
         self, pieces: Iterator[tuple[TableFile, TableChunk]], first: TableFile, columns: dict[str, ColumnEncoder]
     ) -> Iterator[tuple[str, TableChunk]]:
         for file, piece in pieces:
-            if unshared := columns.keys() ^ set(filter(self._is_wanted, piece.columns)):
+            names = {name for name in piece.columns if name in columns or not name.startswith("__index_level_")}
+            if unshared := columns.keys() ^ set(filter(self._is_wanted, names)):
                 raise ValueError(
                     f"{file}: expected the same columns in all files; only one of it and {first} has "
                     f"{format_value(min(unshared))}; list it in leave_out, or name fewer files as path and test_path"
                 )
+            if piece.missing_text & _DOUBTFUL_MARKS and isinstance(labels := piece.columns[self.target], Sequence):
+                marks = {label for label in set(labels) if label.lower() in _DOUBTFUL_MARKS}
+                self.doubtful_marks.update({mark: labels.count(mark) for mark in marks})
             yield str(file), piece
 
     def _make_column(self, name: str, group: str | None) -> ColumnEncoder:
@@ -254,12 +347,14 @@ class _TableReader:
         is_class = is_target and (request.has_classes or bool(self.one_hot))
         is_text = is_class or name in (*self.literal_columns, *request.categories, group)
         is_feature = not is_target and name != group
+        only_orders = name in self.time_columns or (request.text is not None and name == request.sort_by)
+        may_be_left_out = only_orders or has_identifier_title(name)
         return ColumnEncoder(
             name,
             "text" if is_text else None,
-            MAX_CATEGORIES if is_feature and name not in self.time_columns else math.inf,
+            MAX_CATEGORIES if is_feature and not may_be_left_out else math.inf,
             is_literal=name in self.literal_columns,
-            is_left_out=is_feature and name in self.time_columns,
+            is_left_out=is_feature and only_orders,
             keeps_dash="-" in (request.classes if is_target else request.categories.get(name, ())),
         )
 
@@ -268,21 +363,21 @@ class _TableReader:
         file = self.splits.train[0]
         with contextlib.suppress(ValueError):  # columns may be left out because they cannot be read
             options = replace(self.options, parts=file.parts, is_numeric=None)
-            columns = next(read_chunks(file.path, bool, options)).columns
-            kinds = {name: infer_column_kind(columns[name]) for name in self.request.leave_out if name in columns}
+            columns = self._with_known_names(next(read_chunks(file.path, bool, options))).columns
+            kinds = {name: infer_column_kind(cells) for name, cells in columns.items() if name in self.leave_out}
             return [
                 name
                 for name, kind in kinds.items()
-                if kind == "date" or (kind == "number" and TIME_NAMES.fullmatch(name))
+                if kind == "date" or (kind == "number" and TIME_NAMES.fullmatch(name)) or name == self.request.sort_by
             ]
-        return []
+        return [name for name in self.leave_out if name == self.request.sort_by]
 
     def _choose_target(self, file: TableFile, first: TableChunk) -> None:
-        names = [name for name in first.columns if name not in (*self.request.leave_out, self.request.text)]
+        names = [name for name in first.columns if name not in (*self.leave_out, self.request.text, self.request.group)]
         if not names and not self.target:
             raise ValueError(f"{file}: expected a column that is not in leave_out")
         self.target = self.target or (first.target if first.target not in self.request.leave_out else None) or ""
-        if not self.target and self.request.text and (named := next(filter(_TARGET_NAMES.fullmatch, names), "")):
+        if not self.target and (named := named_target(names)):
             self.target = named
             self.source.guesses.append(f"the target is the column {format_value(named)}")
         if not self.target:
@@ -290,10 +385,6 @@ class _TableReader:
             parts = _component_columns(first, base)
             self.target = base if len(parts) > 1 and _one_hot_classes(first, parts) is not None else names[-1]
             self.source.guesses.append(f"the target is the last column, {format_value(self.target)}")
-            if not _TARGET_NAMES.fullmatch(self.target) and (other := next(filter(_TARGET_NAMES.fullmatch, names), "")):
-                self.source.warn(
-                    "suspect-column", f"the column {format_value(other)} is an input; to predict it, set target"
-                )
         if self.target not in first.columns and (parts := _component_columns(first, self.target)):
             self.one_hot = parts
             self.source.guesses.append(f"the labels in {format_value(self.target)} are one-hot")

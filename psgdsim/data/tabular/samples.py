@@ -3,13 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import NamedTuple
+from typing import Final, Literal, NamedTuple
 
-from psgdsim.base.errors import format_value
+from psgdsim.base.errors import format_list, format_value
 from psgdsim.base.lazy import np
+from psgdsim.data.hold_out import HoldOut
 from psgdsim.data.splits import fixed_permutation
-from psgdsim.data.tabular.reading import TIME_NAMES, EncodedTable
-from psgdsim.data.tabular.store import no_target_reason
+from psgdsim.data.tabular.reading import EncodedTable
+from psgdsim.data.tabular.store import ColumnEncoder, no_target_reason
+from psgdsim.data.tabular.titles import TIME_NAMES
+
+SortBy = str | Literal[False] | None
+
+_MAX_RESTARTS: Final = 0.25
+"""The share of rows at which an hour or a counter may begin anew; a column that falls more often is shuffled."""
 
 
 class TableSamples(NamedTuple):
@@ -30,18 +37,24 @@ class TableSamples(NamedTuple):
     sources: Callable[[np.ndarray], np.ndarray]
 
 
-def choose_samples(encoded: EncodedTable, test_share: float, window: int | None, *, is_series: bool) -> TableSamples:
+def choose_samples(
+    encoded: EncodedTable, hold_out: HoldOut, window: int | None, sort_by: SortBy, *, is_series: bool
+) -> TableSamples:
     """Return the samples of a table; the arguments are as in `table`."""
     kept = np.flatnonzero(np.isfinite(encoded.values(encoded.target)))
     encoded.source.drop(no_target_reason(encoded.target), len(encoded.matrix) - len(kept))
-    kept = _sort_by_time(encoded, kept, may_sort=window is not None) if is_series else kept
+    kept = _sort_by_time(encoded, kept, sort_by) if is_series and sort_by is not False else kept
     groups, is_held_out = _row_groups(encoded)[kept], kept >= encoded.num_train
-    encoded.source.is_shuffled = not (window or is_series or is_held_out.any())
     if window:
         order, sources = _window_samples(2 * groups + is_held_out, window)
     else:
-        order, sources = _single_row_samples(len(kept), in_order=not encoded.source.is_shuffled)
-    train, test = _split_train_test(order, is_held_out, test_share)
+        order, sources = _single_row_samples(len(kept), in_order=is_series or bool(is_held_out.any()))
+    if is_held_out.any():
+        train, test = order[~is_held_out[order]], order[is_held_out[order]]
+    else:
+        if is_series and hold_out.unit is None:  # a forecast is tested on the future of the known series
+            hold_out = hold_out._replace(unit="rows")
+        train, test = hold_out.split(order, groups if encoded.group else None, encoded.source)
     if not len(train):
         rows = f"more than {window} rows" if window else "rows"
         raise encoded.error(f"expected {rows} with a value in the column {format_value(encoded.target.name)}")
@@ -49,42 +62,62 @@ def choose_samples(encoded: EncodedTable, test_share: float, window: int | None,
     return TableSamples(kept, groups, train, test, sources)
 
 
-def _split_train_test(order: np.ndarray, is_held_out: np.ndarray, test_share: float) -> list[np.ndarray]:
-    """Return the training rows and the test rows, which are the data's test split or else the last rows."""
-    if is_held_out.any():
-        return [order[~is_held_out[order]], order[is_held_out[order]]]
-    return np.split(order, [len(order) - round(test_share * len(order))])
-
-
-def _sort_by_time(encoded: EncodedTable, rows: np.ndarray, *, may_sort: bool) -> np.ndarray:
+def _sort_by_time(encoded: EncodedTable, rows: np.ndarray, sort_by: str | None) -> np.ndarray:
     """Return rows in chronological order if a time column shows that the file is ordered differently."""
-    is_held_out = rows >= encoded.num_train
-    series = 2 * _row_groups(encoded)[rows] + is_held_out
-    by_series = np.argsort(series, kind="stable")
-    steps = {}
-    for column in encoded.columns:
-        is_time = column.kind == "date" or (column.kind == "number" and TIME_NAMES.fullmatch(column.name))
-        if is_time and column is not encoded.target:
-            deltas = np.diff(encoded.values(column)[rows[by_series]])[np.diff(series[by_series]) == 0]
-            if np.nan_to_num(deltas).any():
-                steps[column] = deltas
+    steps = _time_steps(encoded, rows, sort_by)
     if any(not (deltas < 0).any() for deltas in steps.values()):
         return rows
     falling = [column for column, deltas in steps.items() if not (deltas > 0).any()]
-    dates = [column for column in steps if column.kind == "date"]
-    if not falling and not dates:
+    column = falling[0] if falling else _column_to_sort_by(encoded, steps, sort_by)
+    if column is None:
         return rows
-    column = (falling or dates)[0]
     times = encoded.values(column)[rows]
-    is_complete = np.isfinite(times).all()
-    if not falling and not (may_sort and len(dates) == 1 and is_complete):
-        encoded.source.warn(
-            "suspect-column", f"the rows are used in the order of the file, not that of {format_value(column.name)}"
+    num_missing = np.count_nonzero(~np.isfinite(times))
+    if num_missing and not falling:
+        encoded.source.refuse(
+            f"{encoded.path}: the rows are not in the order of {format_value(column.name)}, and {num_missing:,} have "
+            "no value there: mend these, or write `data.sort_by: false` for the order of the file"
         )
         return rows
     encoded.source.guesses.append(f"rows are sorted by {format_value(column.name)}, from early to late")
     tie_breaker = -rows if falling else rows
-    return rows[np.lexsort((tie_breaker, times if is_complete else -rows, is_held_out))]
+    return rows[np.lexsort((tie_breaker, -rows if num_missing else times, rows >= encoded.num_train))]
+
+
+def _time_steps(encoded: EncodedTable, rows: np.ndarray, sort_by: str | None) -> dict[ColumnEncoder, np.ndarray]:
+    """Return how each column that may tell the time changes from row to row within a series, unless it never does."""
+    series = 2 * _row_groups(encoded)[rows] + (rows >= encoded.num_train)
+    by_series = np.argsort(series, kind="stable")
+    steps = {}
+    for column in encoded.columns:
+        is_time = column.kind == "date" or (column.kind == "number" and TIME_NAMES.fullmatch(column.name))
+        is_candidate = is_time and column is not encoded.target if sort_by is None else column.name == sort_by
+        if not is_candidate:
+            continue
+        if column.kind == "text":
+            raise encoded.error(f"sort_by: expected dates or numbers; {format_value(column.name)} has words")
+        times = encoded.values(column)[rows[by_series]]
+        is_known = np.isfinite(times)
+        deltas = np.diff(times[is_known])[np.diff(series[by_series][is_known]) == 0]
+        if deltas.any():
+            steps[column] = deltas
+    return steps
+
+
+def _column_to_sort_by(
+    encoded: EncodedTable, steps: dict[ColumnEncoder, np.ndarray], sort_by: str | None
+) -> ColumnEncoder | None:
+    """Return which of the unsorted columns tells the time; refuse a new run if that is not clear."""
+    dates = [column for column in steps if column.kind == "date" or sort_by is not None]
+    if len(dates) == 1:
+        return dates[0]
+    shuffled = [column for column, deltas in steps.items() if np.mean(deltas < 0) > _MAX_RESTARTS]
+    if names := [column.name for column in dates or shuffled]:
+        encoded.source.refuse(
+            f"{encoded.path}: the rows are not in the order of {format_list(names)}: write `data.sort_by: "
+            f"{names[0]!r}` if that tells the time, or `data.sort_by: false` for the order of the file"
+        )
+    return None
 
 
 def _row_groups(encoded: EncodedTable) -> np.ndarray:

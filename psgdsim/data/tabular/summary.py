@@ -23,8 +23,8 @@ from psgdsim.data.summaries import (
     num_made_up,
 )
 from psgdsim.data.tabular.moments import NO_VALUES, ColumnMoments
-from psgdsim.data.tabular.review import spelling_warning
 from psgdsim.data.tabular.store import ColumnKind
+from psgdsim.data.tabular.units import check_units
 
 MAX_CLASSES: Final = 100
 """Whole numbers with more different values than this are numbers, unless a scenario says otherwise."""
@@ -64,6 +64,8 @@ class ColumnSummary(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omi
         if _are_booleans_and_numbers(columns.values()):
             return cls(first.name, "text", _TRUTH_VALUES, is_boolean=True)
         kind = _common_kind(first.name, {site: column.kind for site, column in columns.items()})
+        if kind == "number":
+            check_units(first.name, {site: column.moments for site, column in columns.items()})
         if kind != "text":
             return cls(first.name, kind, moments=ColumnMoments.merge([column.moments for column in columns.values()]))
         spellings = common_spellings([column.words for column in columns.values()])
@@ -86,6 +88,16 @@ class ColumnSummary(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omi
     def input_names(self) -> list[str]:
         """The names of the model's inputs that come from the column."""
         return [f"{self.name}={word}" for word in self.words] if self.kind == "text" else [self.name]
+
+
+def input_scale_of(columns: Sequence[ColumnSummary]) -> ColumnScale:
+    """Return the name, mean and spread of each input that columns give; a category has 0 and 1."""
+    inputs = [
+        (name, 0.0, 1.0) if column.kind == "text" else (name, column.moments.mean, column.moments.spread)
+        for column in columns
+        for name in column.input_names
+    ]
+    return ColumnScale(*zip(*inputs, strict=True)) if inputs else ColumnScale((), (), ())
 
 
 def _are_booleans_and_numbers(columns: Collection[ColumnSummary]) -> bool:
@@ -156,18 +168,13 @@ class TableSummary(SampleSummary, frozen=True, tag="table"):
         _check_same_columns(by_site)
         columns = (ColumnSummary.merge({site: own[name] for site, own in by_site.items()}) for name in order)
         target = ColumnSummary.merge({site: summary.target for site, summary in summaries.items()})
-        classes = _merge_classes([summary.classes for summary in summaries.values()], target)
+        classes = _merge_classes({site: summary.classes for site, summary in summaries.items()}, target)
         return cls(first.form, tuple(columns), target, classes, left_out, None)
 
     @property
     def input_scale(self) -> ColumnScale:
-        """The name, mean and spread of each input; a category has 0 and 1."""
-        inputs = [
-            (name, 0.0, 1.0) if column.kind == "text" else (name, column.moments.mean, column.moments.spread)
-            for column in self.columns
-            for name in column.input_names
-        ]
-        return ColumnScale(*zip(*inputs, strict=True)) if inputs else ColumnScale((), (), ())
+        """The scale of the inputs."""
+        return input_scale_of(self.columns)
 
     @property
     def target_scale(self) -> ColumnScale | None:
@@ -184,6 +191,7 @@ class TableSummary(SampleSummary, frozen=True, tag="table"):
             self.classes.describe(source)
         if self.classes is not None and self.target.kind != "text":
             source.guess("the target's whole numbers are classes (predict: class)")
+            source.are_classes_guessed = True
         if words := [column.name for column in self._categorical if not column.is_written]:
             source.derive("categories", "the categories", _example_mapping(words, "[WORD, ...]"))
         if numbers := [column.name for column in self._numeric if column.moments.count is not None]:
@@ -196,6 +204,7 @@ class TableSummary(SampleSummary, frozen=True, tag="table"):
             tokenizer=self.form.tokenizer,
             input_scale=self.input_scale if is_scaled else None,
             target_scale=self.target_scale,
+            input_columns=self.columns if self.form.length is None else (),
         )
 
     @property
@@ -208,20 +217,19 @@ class TableSummary(SampleSummary, frozen=True, tag="table"):
         return [*(column for column in self.columns if column.kind != "text"), *scaled]
 
     def made_up(self) -> Dataset:
-        """Return random samples; warn of words that the sites spell differently."""
+        """Return random samples; refuse a column whose words tell the sites apart."""
         window = () if self.form.window is None else (self.form.window,)
         shape = (self.form.length,) if self.form.length else (*window, len(self.input_scale.names))
         num, source = num_made_up(shape), DataProvenance()
         inputs = made_up_rows(shape, np.int32 if self.form.length else np.float32, num_rows=num)
         num_classes = 0 if self.classes is None else len(self.classes.names)
         targets = made_up_rows((), np.int32 if num_classes else np.float32, num_classes, num)
-        words = {column.name: column.words for column in self._categorical if not column.is_written}
-        words |= {self.target.name: self.classes.names} if self.classes and self.classes.counts else {}
-        for text in filter(None, (spelling_warning(name, texts) for name, texts in words.items())):
-            source.warn("suspect-column", text)
         for column in (column for column in self._categorical if column.is_disjoint):
-            problem = f"two sites have no word in common in the column {format_value(column.name)}"
-            source.warn("suspect-column", f"{problem}, so each is an input of its own: {format_list(column.words)}")
+            source.refuse(
+                f"two sites have no word in common in the column {format_value(column.name)}, which has "
+                f"{format_list(column.words)}: spell them alike, name the column in data.leave_out, or list its "
+                "words in data.categories if they do differ"
+            )
         return self.as_dataset((inputs, targets, inputs, targets), source)
 
     def disclosed(self) -> list[str]:
@@ -278,10 +286,14 @@ def _check_same_columns(by_site: Mapping[str, Mapping[str, ColumnSummary]]) -> N
             )
 
 
-def _merge_classes(parts: Sequence[ClassSummary | None], target: ColumnSummary) -> ClassSummary | None:
-    known = [part for part in parts if part is not None]
+def _merge_classes(parts: Mapping[str, ClassSummary | None], target: ColumnSummary) -> ClassSummary | None:
+    known = {site: part for site, part in parts.items() if part is not None}
     is_complete = len(known) == len(parts)
-    if known and target.is_boolean and not (is_complete and all(are_truth_values(part.names) for part in known)):
+    if (
+        known
+        and target.is_boolean
+        and not (is_complete and all(are_truth_values(part.names) for part in known.values()))
+    ):
         raise SiteError(f"data.sites: {target.name}: some sites have true and false; expected 1 and 0 at the others")
     if not is_complete:
         return None

@@ -55,7 +55,7 @@ def cifar10(
         train, test = _read_records(content)
         train = train[choose_rows(subset, len(train), "cifar10")]
         data = Dataset(*_images_and_labels(train, scale), *_images_and_labels(test, scale), 10)
-        return preprocess_images(data, standardize=standardize, crop=crop, flip=flip)
+        return preprocess_images(data, scale, standardize=standardize, crop=crop, flip=flip)
 
     return DatasetPart(load)
 

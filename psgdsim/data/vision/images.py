@@ -5,9 +5,8 @@ from __future__ import annotations
 import io
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import replace
 from pathlib import Path
-from typing import Annotated, Any, Final, NamedTuple
+from typing import Annotated, Any, Final, Literal, NamedTuple
 
 from pydantic import Field
 
@@ -21,10 +20,12 @@ from psgdsim.base.tables.formats import binary_format_name
 from psgdsim.base.tables.leaf import is_leaf
 from psgdsim.base.tables.lines import decompressed_head
 from psgdsim.data.array_samples import ArrayReader
-from psgdsim.data.base import DataDemand, Dataset, DatasetPart, register_dataset
-from psgdsim.data.labels import check_distinct
+from psgdsim.data.base import DataDemand, DatasetPart, register_dataset
+from psgdsim.data.hold_out import HoldOut, HoldOutUnit
+from psgdsim.data.labels import check_distinct, normalize_label
 from psgdsim.data.memory import within_memory
-from psgdsim.data.preprocessing import CropPadding, ImageOptions, PixelScale, scale_pixels
+from psgdsim.data.passed_arrays import load_passed
+from psgdsim.data.preprocessing import CropPadding, ImageOptions, PixelScale
 from psgdsim.data.reading.files import is_documentation, list_data_files, read_bounded
 from psgdsim.data.reading.idx import parse_idx
 from psgdsim.data.reading.published_splits import (
@@ -36,17 +37,14 @@ from psgdsim.data.reading.published_splits import (
 )
 from psgdsim.data.reading.table_files import leaf_files
 from psgdsim.data.source import DataProvenance
-from psgdsim.data.splits import fixed_permutation
-from psgdsim.data.streams import StreamedRows, some_rows
+from psgdsim.data.streams import StreamedRows
 from psgdsim.data.summaries import dataset_or_reader
-from psgdsim.data.vision.leaf_images import FEMNIST_CLASSES, is_femnist, read_images
+from psgdsim.data.targets import without_one_hot
+from psgdsim.data.vision.leaf_images import read_images
+from psgdsim.data.vision.samples import WHITE, LabelledImages, SampleOptions, make_samples
 
 MAX_NBYTES: Final = 2**32
 """The largest file of arrays [byte]."""
-
-WHITE: Final = 255
-_MAX_SCALED_PIXEL: Final = 16
-"""Larger pixels have been neither scaled nor standardized."""
 
 IMAGE_SUFFIXES: Final = frozenset(
     {".png", ".jpg", ".jpeg", ".jfif", ".gif", ".bmp", ".tif", ".tiff", ".webp", ".ppm", ".pgm", ".pbm", ".pnm"}
@@ -61,22 +59,6 @@ _SPLIT_NAME: Final = re.compile(r".*(?P<train>train)|.*(?P<test>test|t10k)|.*(?P
 _LABEL_ARRAY_NAME: Final = re.compile(r"label|target|^y|(_|train|test|val)y\b")
 
 SideLength = Annotated[int, Field(ge=1, le=4096)]
-
-
-class LabelledImages(NamedTuple):
-    """Images and their classes.
-
-    Args:
-        images: `(rows, height, width)` or `(rows, height, width, channels)`.
-        labels: `(rows,)`.
-        names: the names of the folders, files or arrays that the images come from.
-        users: the name of each image's user, in LEAF's files.
-    """
-
-    images: np.ndarray | StreamedRows
-    labels: np.ndarray
-    names: Sequence[str] = ()
-    users: np.ndarray | None = None
 
 
 class _ImageRequest(NamedTuple):
@@ -98,17 +80,20 @@ def images(
     size: tuple[SideLength, SideLength] | None = None,
     *,
     grey: bool = False,
-    scale: PixelScale = "unit",
+    scale: PixelScale | None = "unit",
     test_share: Annotated[float, Field(ge=0, lt=1)] = 0.2,
     stream: bool | None = None,
     test_path: DataPath | None = None,
-    standardize: bool = False,
+    standardize: bool | None = None,
     crop: CropPadding = 0,
     flip: bool = False,
     classes: tuple[Label, ...] = (),
     scales: tuple[Scale, ...] = (),
+    predict: Literal["class", "number"] | None = None,
+    hold_out: HoldOutUnit | None = None,
+    as_passed: bool = False,
 ) -> DatasetPart:
-    """Read images and their classes.
+    """Read images and their classes, or the numbers to predict from them.
 
     A folder of images has a subfolder per class, or `train` and `test` folders with such subfolders. A `.npz` file has
     arrays named `x_train`, `y_train`, `x_test` and `y_test`, or `images` and `labels`. A folder may also hold files in
@@ -117,69 +102,60 @@ def images(
     files, such as FEMNIST's, the users are the groups.
 
     Transparent pixels become white, and image files with 16 bits or floats are converted to 8 bits. Arrays are scaled
-    only if they are `uint8`. Labels may be one-hot.
+    if they have whole numbers from 0 to 255. Labels may be one-hot, and match in any letter case.
 
     Args:
         path: the folder or file; relative to the working directory.
         size: height and width to which images are resized, with Pillow's bicubic filter; null if all are alike.
         grey: convert images to greyscale; otherwise they have three channels.
-        scale: `unit`, pixels from 0 to 1; `centered`, from -0.5 to 0.5.
+        scale: `unit`, pixels from 0 to 1; `centered`, from -0.5 to 0.5; null for arrays that stay as they are.
         test_share: share of the images, chosen at random, that is for testing if none are named so.
         stream: whether to read samples only when a step needs them; null to do so above 1 GiB.
         test_path: the folder or file to test with; null for a split in `path`, or else `test_share`.
-        standardize: scale each channel to mean 0 and variance 1 over the training images.
+        standardize: scale each channel to mean 0 and variance 1 over the training images; null to do so only
+            for arrays with large values, such as those of CT scans.
         crop: in training, pad with this many black pixels, and crop to the original size at a random place.
         flip: in training, mirror half of the images left to right.
         classes: the classes, in the order of the model's outputs; empty for those that occur.
         scales: with `standardize`: the mean and the standard deviation of each channel, such as `[[0.5, 0.25]]`; empty
             for those of the training images.
+        predict: `class` or `number`; null for what the model predicts.
+        hold_out: what `test_share` takes: single `rows`, or LEAF's users as whole `groups`; null as for a table.
+        as_passed: whether the file has the argument `data=`. Your own module then gets the arrays unchanged, unless it
+            fails on them, or a key such as `standardize` or `crop` asks for images.
     """
     if scales and not standardize:
         raise ValueError("scales: expected none without standardize: true")
     check_distinct("classes", classes)
 
-    def read() -> tuple[Dataset, bool]:
-        """Return the images, and whether their classes are numbers."""
+    class_names = tuple(map(str, classes))
+    if classes and predict == "number":
+        raise ValueError("classes: expected none with predict: number")
+    are_plain_arrays = (
+        as_passed and scale != "centered" and not any((size, grey, test_path, standardize, crop, flip, classes))
+    )
+
+    @within_memory(f"data images: {path}")
+    def load(_seed: int, *, demand: DataDemand | None = None) -> Any:
+        split = HoldOut(test_share, hold_out, demand)
+        if are_plain_arrays and demand is not None and demand.takes_arrays:
+            return load_passed(path, split, demand, predict, stream=stream)
         source = DataProvenance(target="the class")
         try:
             train, test = _read_train_and_test(path, test_path, _ImageRequest(size, "L" if grey else "RGB", source))
         except ValueError as error:
             raise DatasetError(f"data images: {error}") from None
-        labels = train.labels if test is None else np.concatenate([train.labels, test.labels])
-        classes, numbers = np.unique(labels, return_inverse=True)
-        if train.users is not None and len(classes) < FEMNIST_CLASSES and is_femnist(classes):
-            source.guesses.append(f"the data is FEMNIST's, of whose {FEMNIST_CLASSES} classes {len(classes)} occur")
-            classes, numbers = np.arange(FEMNIST_CLASSES), labels
-        targets, source.classes = numbers.astype(np.int32), list(map(str, classes))
-        if train.images.dtype != np.uint8 and train.images[:1].max(initial=0) > _MAX_SCALED_PIXEL:
-            source.warn("suspect-data", f"pixels of type {train.images.dtype} are not scaled: save them as uint8")
-
-        def rows(each: LabelledImages, indices: np.ndarray) -> Any:
-            return some_rows(lambda ids: _to_float_pixels(each.images[ids], scale), indices, stream=stream)
-
-        num = len(train.labels)
-        if test is None:
-            train_ids, test_ids = np.split(fixed_permutation(num), [num - round(test_share * num)])
-        else:
-            train_ids, test_ids = np.split(np.arange(len(targets)), [num])
-        held_out = rows(train, test_ids) if test is None else rows(test, test_ids - num)
-        data = Dataset(
-            rows(train, train_ids), targets[train_ids], held_out, targets[test_ids], len(classes), source=source
-        )
-        if (groups := _user_groups(train, test, source)) is not None:
-            source.target += "; groups by user"
-            test_groups = None if len(groups) < len(targets) else groups[test_ids]
-            data = replace(data, train_groups=groups[train_ids], test_groups=test_groups)
-        return data, classes.dtype.kind in "iuf"
-
-    class_names = tuple(map(str, classes))
-    options = ImageOptions(standardize, crop, flip, tuple((mean, spread) for mean, spread in scales))
-
-    @within_memory(f"data images: {path}")
-    def load(_seed: int, *, demand: DataDemand | None = None) -> Any:
-        data, are_numbers = read()
+        asked = SampleOptions(scale, split, predict, class_names, stream, is_resized=size is not None or grey)
+        samples = make_samples(train, test, asked, source)
+        if standardize is None and samples.has_large_values:
+            source.guess("each channel is standardized, as the arrays have large values (standardize: true)")
+        is_standardized = samples.has_large_values if standardize is None else standardize
+        moments = tuple((mean, spread) for mean, spread in scales)
+        options = ImageOptions(is_standardized, crop, flip, moments, samples.is_centered)
         is_site = demand is not None and demand.is_site
-        reader = ArrayReader(data, options, class_names, are_numbers=are_numbers, is_site=is_site)
+        reader = ArrayReader(
+            samples.data, options, class_names, are_numbers=samples.has_numbered_classes, is_site=is_site
+        )
         return dataset_or_reader(reader, demand)
 
     return DatasetPart(load)
@@ -200,18 +176,13 @@ def _read_train_and_test(
             "test_path is used for testing", (n for split in held_out for n in split.names if n not in test_split.names)
         )
         held_out = [test_split]
-    train_labels = set(train.labels.tolist())
+    train_labels = _plain_labels(train)
     by_name = {split.names[0]: split for split in held_out}
 
     def has_labels(names: list[str]) -> bool:
-        labels = set(by_name[names[0]].labels.tolist())
-        # A single folder that is no class, such as test/images.
-        if not labels & train_labels and len(labels) == 1 and isinstance(only := min(labels), str):
-            source.warn(
-                "unread-files", f"{names[0]} is not used for testing: its only class, {only}, is not in training"
-            )
-            return False
-        return bool(labels & train_labels) or not labels <= {-1}
+        labels = _plain_labels(by_name[names[0]])
+        is_one_folder = len(labels) == 1 and isinstance(min(labels), str)  # which is no class, such as test/images
+        return bool(labels & train_labels) or not (is_one_folder or labels <= {-1})
 
     splits = FileSplits(
         list(train.names), [list(split.names) for split in held_out], has_test_path=test_path is not None
@@ -226,19 +197,8 @@ def _read_train_and_test(
     return train, test
 
 
-def _user_groups(train: LabelledImages, test: LabelledImages | None, source: DataProvenance) -> np.ndarray | None:
-    """Return the users of the images that have one, numbered by first occurrence."""
-    if train.users is None:
-        return None
-    users = [*train.users, *(() if test is None or test.users is None else test.users)]
-    source.groups = [*dict.fromkeys(users)]
-    numbers = {user: number for number, user in enumerate(source.groups)}
-    return np.array([numbers[user] for user in users], np.int32)
-
-
-def _to_float_pixels(values: np.ndarray, scale: PixelScale) -> np.ndarray:
-    """Scale uint8 pixels as `scale` says; other types are only cast to float32."""
-    return scale_pixels(values, WHITE, scale) if values.dtype == "uint8" else values.astype("float32")
+def _plain_labels(split: LabelledImages) -> set[float | str]:
+    return {normalize_label(str(label)) for label in np.unique(without_one_hot(split.labels))}
 
 
 def _read_splits(path: Path, request: _ImageRequest) -> _ImageSplits:
@@ -334,7 +294,9 @@ def _join_arrays(path: Path, arrays: Mapping[str, list[np.ndarray]]) -> Labelled
         got = ", ".join(str(array.shape) for array in images)
         raise DatasetError(f"data images: {path}: expected images of one shape, (rows, height, width, ...); got {got}")
     whole = images[0] if len(images) == 1 else np.concatenate(images)  # a mapped file stays on disk
-    joined = LabelledImages(_channels_last(whole), np.concatenate([_class_labels(array) for array in labels]))
+    joined = LabelledImages(
+        _channels_last(whole), np.concatenate([_labels_by_row(array, len(whole)) for array in labels])
+    )
     if len(joined.images) != len(joined.labels):
         raise DatasetError(
             f"data images: {path}: expected as many images as labels; got images of shape {joined.images.shape} and "
@@ -343,16 +305,19 @@ def _join_arrays(path: Path, arrays: Mapping[str, list[np.ndarray]]) -> Labelled
     return joined
 
 
-def _class_labels(labels: np.ndarray) -> np.ndarray:
-    """Return a class for each row, also of one-hot labels."""
-    is_one_hot = labels.ndim == 2 and labels.shape[1] > 1 and ((labels != 0).sum(axis=1) == 1).all()
-    return (labels.argmax(axis=1) if is_one_hot else labels).reshape(-1)
+def _labels_by_row(labels: np.ndarray, num_images: int) -> np.ndarray:
+    """Return labels with one row for each image; MATLAB saves a vector as one row."""
+    return labels[0] if labels.shape == (1, num_images) else labels
 
 
 def _channels_last(images: np.ndarray) -> np.ndarray:
     """Return images in channels-last layout, as jax expects."""
-    is_first = images.ndim == 4 and images.shape[1] in (1, 3) and images.shape[-1] not in (1, 3)
-    return np.moveaxis(images, 1, -1) if is_first else images
+    if images.ndim != 4:
+        return images
+    _, first, middle, last = images.shape
+    has_colours_first = first in (1, 3) and last not in (1, 3)
+    has_bands_first = first < min(middle, last) and (first <= 4 < last or middle == last)
+    return np.moveaxis(images, 1, -1) if has_colours_first or has_bands_first else images
 
 
 # --- arrays ---------------------------------------------------------------------------------------------------
@@ -512,7 +477,7 @@ def _decode_lazily(
             rows[i] = image(indices[i])
         return rows
 
-    return LabelledImages(StreamedRows(read, np.arange(len(labels))), np.array(labels), names)
+    return LabelledImages(StreamedRows(read, np.arange(len(labels))), np.array(labels), names, are_files=True)
 
 
 def _read_image(name: Any, file: Any, size: tuple[int, int] | None, mode: str) -> np.ndarray:

@@ -80,7 +80,7 @@ def mnist(
 
     def load(_seed: int) -> Dataset:
         data = _load_idx_dataset("mnist", MNIST_SHA256, subset, split, scale, download=download)
-        return preprocess_images(data, standardize=standardize, crop=crop, flip=flip)
+        return preprocess_images(data, scale, standardize=standardize, crop=crop, flip=flip)
 
     return DatasetPart(load)
 
@@ -118,7 +118,7 @@ def fashion_mnist(
 
     def load(_seed: int) -> Dataset:
         data = _load_idx_dataset("fashion_mnist", FASHION_MNIST_SHA256, subset, split, scale, download=download)
-        return preprocess_images(data, standardize=standardize, crop=crop, flip=flip)
+        return preprocess_images(data, scale, standardize=standardize, crop=crop, flip=flip)
 
     return DatasetPart(load)
 

@@ -118,7 +118,9 @@ def from_torch(
 
     model = unprepared(prepare, predict, cast(StateMode, state) if isinstance(state, str) else "shared")
     used_keys = _used_optimizer_keys(train, optimizer)
-    facts = replace(model.facts, has_own_loss=has_own_loss, of_optimizer=used_keys, count_terms=count)
+    facts = replace(
+        model.facts, has_own_loss=has_own_loss, of_optimizer=used_keys, count_terms=count, takes_arrays=True
+    )
     return replace(model, facts=facts, is_correct=None if has_own_loss else model.is_correct)
 
 

@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from psgdsim._version import is_older_version
 from psgdsim.base.io.files import read_json_object
+from psgdsim.runs.migrate.data_keys import with_former_reading
 from psgdsim.runs.migrate.releases import LAST_WITH_OLD_RULES, first_release, last_release
 
 _RETIRED_MODEL_KEYS: Final = ("outputs_last", "legacy_loading")
@@ -48,6 +49,8 @@ def upgrade_scenario(data: Mapping[str, Any], file: Path) -> dict[str, Any]:
         scenario["model"] = {**scenario["model"], "head": "as_is"}
     if _is_of_run(file) and isinstance(samples := scenario.get("data"), dict) and "partition" in samples:
         scenario["data"] = {**samples, "partition": _without_weighted(samples["partition"])}
+    if _is_of_run(file) and isinstance(samples := scenario.get("data"), dict):
+        scenario["data"] = with_former_reading(samples, file.parent)
     if _is_of_run(file):
         scenario |= {key: _without_added_feedback(scenario[key]) for key in scenario.keys() & {"codec", "strategy"}}
     if _is_of_run(file) and isinstance(network := scenario.get("network"), dict) and "replies" not in network:

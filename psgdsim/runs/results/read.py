@@ -232,9 +232,13 @@ class StoredRun:
     def module(self, *, model: Model | None = None, data: Data | None = None, client: int | str | None = None) -> Any:
         """Return the trained PyTorch module, in eval mode; each call builds a new module.
 
-        The module includes frozen parameters and the running means used in evaluation. With `scale_target`, a hook
-        gives its outputs the target's units. As for `save_model`, the run's data, plugins and initial weights must be
-        where the scenario says. A plugin is imported only if you have run it before; import any other yourself.
+        The module includes frozen parameters and the running means used in evaluation. Hooks repeat what the run did
+        to the samples, so pass these as you have them: a data frame, unscaled numbers, or images as bytes or from 0
+        to 1. The outputs have the target's units. Classes that are whole numbers are the outputs' indices, and others
+        have the order of `meaning.json`. For a time series, a data frame gives one sample for each window.
+
+        As for `save_model`, the run's data, plugins and initial weights must be where the scenario says. A plugin is
+        imported only if you have run it before; import any other yourself.
 
         Args:
             model: the model object passed to the run, if the object cannot be imported and this result is from

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import math
-from collections.abc import MutableMapping
-from functools import partial
 from pathlib import Path
 from typing import Any, Final, Protocol
 
@@ -15,7 +13,7 @@ from psgdsim.base.errors import PsgdsimError, ScenarioError, format_list, value_
 from psgdsim.base.io import model_metadata, personal_file
 from psgdsim.base.io.file_list import checked
 from psgdsim.base.io.model_metadata import ModelMetadata
-from psgdsim.base.lazy import jax, np
+from psgdsim.base.lazy import np
 from psgdsim.base.output.log import warn
 from psgdsim.base.output.wording import cli_or_python
 from psgdsim.base.types import Params
@@ -26,6 +24,7 @@ from psgdsim.runs.migrate.releases import first_release, release_advice
 from psgdsim.runs.migrate.scenarios import rebuild_obstacle
 from psgdsim.runs.migrate.states import upgrade_params
 from psgdsim.runs.results.identity import OBJECT_PREFIX, RunIdentity, read_identity
+from psgdsim.runs.results.user_terms import with_user_terms
 from psgdsim.scenario.building.initial_metadata import run_metadata
 from psgdsim.scenario.building.model import model_files
 from psgdsim.scenario.building.sites import stored_access
@@ -212,14 +211,9 @@ def with_running_stats(folder: Path, task: Task, params: Params) -> Params:
     return task.evaluator.with_state(_checked_params(folder, task, params))
 
 
-def scaled_outputs_note(scale: model_metadata.ColumnScale) -> str:
-    """Return a note on how to convert a model's scaled outputs to the target's units."""
-    return f"its outputs are scaled: {scale.names[0]} = {scale.means[0]:.9g} + {scale.spreads[0]:.9g} * output"
-
-
 @pins_digests
 def rebuild_module(run: RunFiles, params: Params, objects: UserObjects) -> Any:
-    """Return a new PyTorch module with the final parameters of a run."""
+    """Return a new PyTorch module with the final parameters of a run, for the user's own samples."""
     folder, task = run.folder, rebuild_task(run, objects)
     prepared = task.model.setup.prepared
     if prepared is None or prepared.module is None:
@@ -227,27 +221,4 @@ def rebuild_module(run: RunFiles, params: Params, objects: UserObjects) -> Any:
             f"{folder}: expected a run of a PyTorch model; got one that jax computes, whose arrays are in `params`"
         )
     module = prepared.module(with_running_stats(folder, task, params))
-    scale = task.dataset.target_scale
-    if scale is not None and _predicts_the_target(task):
-        module.register_forward_hook(partial(_in_target_units, scale.means[0], scale.spreads[0]))
-    elif scale is not None:
-        warn("export-differs", scaled_outputs_note(scale))
-    return module
-
-
-def _predicts_the_target(task: Task) -> bool:
-    """Return whether the model's output is one number per sample; the user's loss may give it any other meaning."""
-    if task.model.own_loss is not None:
-        return False
-    inputs = task.dataset.train_inputs[task.dataset.trial_ids(np.arange(2))]
-    return bool(jax.eval_shape(task.model.apply, task.backward.shapes, inputs).size == len(inputs))
-
-
-def _in_target_units(mean: float, spread: float, module: Any, inputs: Any, outputs: Any) -> Any:
-    """Undo `scale_target` in a module's result, as a forward hook."""
-    if isinstance(outputs, MutableMapping):
-        outputs["logits"] = mean + spread * outputs["logits"]
-        return outputs
-    if isinstance(outputs, tuple | list):
-        return _in_target_units(mean, spread, module, inputs, outputs[0]), *outputs[1:]
-    return mean + spread * outputs
+    return with_user_terms(module, task, scenario_data(folder)["data"])

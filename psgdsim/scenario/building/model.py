@@ -9,7 +9,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from psgdsim.base.errors import ScenarioError, value_errors_as
+from psgdsim.base.errors import PsgdsimError, ScenarioError, value_errors_as
 from psgdsim.base.io.model_metadata import ModelMetadata
 from psgdsim.base.lazy import jax, np
 from psgdsim.data.array_samples import mean_answer_length
@@ -20,7 +20,7 @@ from psgdsim.data.language.tokens import Vocabulary
 from psgdsim.data.site_rows import SiteRows
 from psgdsim.data.source import DataProvenance
 from psgdsim.data.splits import fixed_permutation
-from psgdsim.data.streams import StreamedRows
+from psgdsim.data.streams import StreamedRows, row_chunks
 from psgdsim.data.summaries import NUM_MADE_UP
 from psgdsim.models import layers
 from psgdsim.models.base import Model, ModelContext, StateMode
@@ -40,19 +40,28 @@ from psgdsim.scenario.schema import Scenario
 from psgdsim.scenario.spec import PartSpec
 
 
-def load_data(scenario: Scenario, trained: ModelMetadata | None = None, access: SiteAccess | None = None) -> Dataset:
+def load_data(
+    scenario: Scenario,
+    trained: ModelMetadata | None = None,
+    access: SiteAccess | None = None,
+    *,
+    converts: bool = False,
+) -> Dataset:
     """Return the data; as PyTorch's batches if the model has a custom loss, or the data has no other form.
 
     Args:
         scenario: the scenario.
         trained: the classes and scales that the samples must have, if a model was trained with them.
         access: the sites whose files this process reads; None for all.
+        converts: whether arrays become a table or images even for a user's module.
     """
     align = partial(align_dataset, trained or ModelMetadata())
     if scenario.data.sites:
         dataset = load_sites(scenario, access or SiteAccess(), align)
     else:
         as_batches, demand = scenario.model.build().facts.has_own_loss, data_demand(scenario)
+        if converts or (trained is not None and trained.inputs is not None):  # such weights expect scaled inputs
+            demand = demand._replace(takes_arrays=False)
         dataset = align(data_spec(scenario).load(scenario.seed, as_batches=as_batches, demand=demand))
     check_streams(scenario, dataset)
     return dataset
@@ -96,6 +105,41 @@ def _needs_group_partition(scenario: Scenario, dataset: Dataset) -> bool:
     if not dataset.group_names or scenario.strategy.build().updates.privacy is None:
         return False
     return len(np.unique(np.asarray(dataset.train_groups))) >= scenario.world_size
+
+
+def build_model_for_data(scenario: Scenario, dataset: Dataset, trained: ModelMetadata) -> tuple[Model, Dataset]:
+    """Return the model and its data; arrays become a table or images if a module cannot take them as passed."""
+    if not dataset.is_as_passed:
+        return build_model(scenario, dataset), dataset
+    try:
+        model = build_model(scenario, dataset)
+        _check_missing_values(scenario, model, dataset)
+    except ScenarioError as error:
+        try:
+            converted = load_data(scenario, trained, converts=True)
+            model = build_model(scenario, converted)
+        except PsgdsimError:
+            raise error from None
+        assert converted.source is not None
+        reason = str(error).removeprefix(str(_model_error(scenario, ValueError())))
+        converted.source.guess(f"the arrays are converted, as the module fails on them as passed: {reason}")
+        return model, converted
+    return model, dataset
+
+
+def _check_missing_values(scenario: Scenario, model: Model, dataset: Dataset) -> None:
+    """Raise `ScenarioError` if an input is NaN or infinite, and the module passes that on; a user's loss may not."""
+    if model.own_loss is not None or dataset.train_inputs.dtype.kind != "f":
+        return
+    for inputs in (dataset.train_inputs, dataset.test_inputs):
+        for chunk in row_chunks(len(inputs), inputs[:1].nbytes):
+            rows = inputs[chunk]
+            gaps = rows[~np.isfinite(rows).reshape(len(rows), -1).all(axis=1)]
+            if len(gaps):
+                params = model.init(jax.random.key(0), dataset.input_shape, dataset.num_outputs)
+                if np.isfinite(model.apply(params, gaps[[0, -1]])).all():
+                    return
+                raise _model_error(scenario, ValueError("X has missing or infinite values, and the outputs are NaN"))
 
 
 def build_model(scenario: Scenario, dataset: Dataset) -> Model:

@@ -104,6 +104,9 @@ class OpenSite:
         """Return the site's samples in the form that all sites have agreed on, and the facts about them."""
         with self._naming_errors():
             data = self._reader.dataset(summary)
+            for reason in data.source.refusals if data.source else ():
+                public = "its data is refused, for a reason that may quote samples; `psgdsim check --site` shows it"
+                raise SiteError(public, f"data: {reason}")
         return data, SiteFacts.of_dataset(self.name, data, self._reader.sizes, self.digest, self.sample_hash)
 
     def check_unchanged(self, facts: SiteFacts) -> None:

@@ -5,12 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
+from typing import Literal
 
 from psgdsim.base.errors import ScenarioError
 from psgdsim.data.base import DataDemand, Dataset
 from psgdsim.data.blocks.stream_order import StreamDataset
 from psgdsim.data.language.tokenizer_files import AUTO_TOKENIZER, TOKENIZER_FILE
-from psgdsim.models import hub
+from psgdsim.models import hub, layers
+from psgdsim.models.base import Model
 from psgdsim.models.weights import HUB_PREFIX
 from psgdsim.scenario.building.earlier_run import is_pretrained
 from psgdsim.scenario.fields import Interval
@@ -20,8 +22,36 @@ from psgdsim.scenario.spec import DataSpec, PartSpec
 
 def data_demand(scenario: Scenario, site: int | None = None) -> DataDemand:
     """Return how a scenario reads its data, or the data of the site with this rank."""
-    accumulation, count = scenario.strategy.build().steps.accumulation, scenario.model.build().facts.count_terms
-    return DataDemand(scenario.world_size, scenario.global_rows, accumulation, scenario.evaluate.max_rows, site, count)
+    strategy, model, partition = scenario.strategy.build(), scenario.model.build(), scenario.data.partition
+    is_pytorch = model.setup.prepare is not None
+    return DataDemand(
+        world_size=scenario.world_size,
+        global_rows=scenario.global_rows,
+        accumulation=strategy.steps.accumulation,
+        evaluated_rows=scenario.evaluate.max_rows,
+        site=site,
+        count_terms=model.facts.count_terms,
+        targets=predicted_kind(model),
+        takes_arrays=model.facts.takes_arrays,
+        takes_integers=is_pytorch or model.facts.is_language,
+        keeps_order=partition.kind == "contiguous",
+        needs_groups=partition.build().keeps_groups or strategy.updates.privacy is not None,
+        scores_clients=bool(scenario.evaluate.per_worker) or strategy.models.is_personal,
+    )
+
+
+def predicted_kind(model: Model) -> Literal["classes", "numbers", "own"] | None:
+    """Return what a model predicts, as `DataDemand.targets`."""
+    if model.facts.is_language or model.facts.targets == "none":
+        return None
+    if model.facts.has_own_loss:
+        return "own"
+    if model.facts.targets == "numbers" or model.loss is layers.half_squared_error:
+        return "numbers"
+    if model.setup.prepare is not None and not model.facts.takes_arrays:  # a checkpoint gets the head that fits
+        return None
+    classifies = model.facts.targets == "classes" or model.is_correct is not None or model.loss is layers.cross_entropy
+    return "classes" if classifies else "own"
 
 
 def data_spec(scenario: Scenario) -> DataSpec:

@@ -12,10 +12,11 @@ from psgdsim.base.user_code.content_hash import factory_digest
 from psgdsim.base.user_code.functions import code_names
 from psgdsim.core.task import Task
 from psgdsim.data.blocks.stream_order import StreamDataset
+from psgdsim.data.targets import class_problems
 from psgdsim.models import hub
 from psgdsim.models.base import split_state
 from psgdsim.scenario.building.earlier_run import is_pretrained
-from psgdsim.scenario.building.streams import needs_model_tokenizer
+from psgdsim.scenario.building.streams import needs_model_tokenizer, predicted_kind
 from psgdsim.scenario.schema import Scenario
 from psgdsim.strategies.base import Strategy
 
@@ -37,9 +38,11 @@ def check_training(scenario: Scenario, strategy: Strategy, task: Task) -> None:
 
 def _problems(scenario: Scenario, strategy: Strategy, task: Task) -> Iterator[str]:
     yield from (f"model: {reason}" for reason in task.model.setup.refusals)
-    sources = {"data": task.dataset.source} | {f"data: site {site.name}": site.source for site in task.dataset.sites}
-    for place, source in sources.items():
-        yield from (f"{place}: {reason}" for reason in (source.refusals if source else ()))
+    source = task.dataset.source  # a site refuses its own data as it encodes it
+    yield from (f"data: {reason}" for reason in (source.refusals if source else ()))
+    if not scenario.data.parameters.get("classes"):
+        has_own_loss = predicted_kind(scenario.model.build()) == "own"
+        yield from (f"data: {reason}" for reason in class_problems(task.dataset, has_own_loss=has_own_loss))
     yield from _missing_tokenizer(scenario, task)
     yield from _clients_without_a_batch(scenario, strategy, task)
     yield from _short_micro_batches(task)

@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import Final
 
 from psgdsim.base.user_code.sources import is_users, module_path, source_files, top_level_name
+from psgdsim.data.reading.published_splits import find_test_file
+from psgdsim.data.tabular.table import looks_for_test_file
 from psgdsim.scenario.building.model import model_files
 from psgdsim.scenario.building.streams import model_tokenizer_files
 from psgdsim.scenario.file_digests import FilesByName, find_files, name_input_files
 from psgdsim.scenario.reading import script_files
 from psgdsim.scenario.reading.user_parts import all_part_specs, unlisted_modules
 from psgdsim.scenario.schema import Scenario
+from psgdsim.scenario.spec import DataSpec
 
 PLUGIN_PREFIX: Final = "plugin "
 """The prefix before a plugin's module name in the list of inputs."""
@@ -35,8 +39,19 @@ def data_files(scenario: Scenario, *, has_sites: bool = True) -> dict[str, Files
     if data.sites:
         names = [name for name in names if name not in data.sample_paths()]
         names += [path for site in data.sites if has_sites for path in data.at_site(site).sample_paths()]
+    else:
+        names += _test_file_beside(data)
     paths = {name: find_files(name) for name in (*names, *map(str, model_tokenizer_files(scenario)))}
     return paths | {name: name_input_files(name, files) for name, files in model_files(scenario).items()}
+
+
+def _test_file_beside(data: DataSpec) -> list[str]:
+    """Return the file that a table tests with although the scenario does not name it, if there is one."""
+    keys = data.parameters
+    if data.kind != "table" or not looks_for_test_file(keys["test_path"], keys["test_share"], keys["hold_out"]):
+        return []
+    file = find_test_file(Path(keys["path"]))
+    return [] if file is None else [file.as_posix()]
 
 
 def plugin_files(scenario: Scenario) -> dict[str, FilesByName]:

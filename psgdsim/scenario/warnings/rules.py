@@ -28,7 +28,7 @@ from psgdsim.scenario.fitting.nesting import nested_specs
 from psgdsim.scenario.schema import Scenario
 from psgdsim.scenario.spec import PartSpec
 from psgdsim.scenario.sweep import count_settings
-from psgdsim.scenario.warnings import own_code, recovery
+from psgdsim.scenario.warnings import recovery
 from psgdsim.scenario.warnings.coarse_target import coarse_target_warning
 from psgdsim.scenario.warnings.idle_keys import idle_key_warnings
 from psgdsim.scenario.warnings.learning import no_learning_warning
@@ -156,7 +156,6 @@ CHECKS_BEFORE: Final[dict[CheckBefore, str]] = {
     _buckets_without_stages: "no-overlap",
     _exceeds_device_memory: "low-memory",
     _single_group: "single-group",
-    **own_code.CHECKS_BEFORE,
 }
 """Checks before a run, with their codes. Each returns a warning that names the key and the fix, or None."""
 

@@ -39,8 +39,8 @@ class ImagePreprocessor:
             steps.append("normalised from [0, 1]")
         self.notes = [f"images are {' and '.join(steps)}; preprocess: false leaves them as they are"] if steps else []
 
-    def scale_warnings(self, problem: ModelContext) -> list[str]:
-        """Return a warning if the checkpoint's normalisation gets pixels that are not from 0 to 1."""
+    def scale_problems(self, problem: ModelContext) -> list[str]:
+        """Return a refusal if the checkpoint's normalisation gets pixels that are not from 0 to 1."""
         if len(self._moments) != 2:
             return []
         (shift, scale), pixels = problem.pixel_moments, np.asarray(problem.inputs)

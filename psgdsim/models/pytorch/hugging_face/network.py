@@ -71,7 +71,8 @@ class PretrainedNetwork(TorchNetwork):
             super().__init__(module, problem, device)
             if checkpoint.task.name == "SequenceClassification":
                 self._choose_padding_side()
-        self.warnings += [*warnings, *self.images.scale_warnings(problem)]
+        self.warnings += warnings
+        self.refusals += self.images.scale_problems(problem)
         self.new_parameters = [name for name in self.parameters if name in new]
         self.notes += [f"{checkpoint.name} as {type(module).__name__}", *self.images.notes]
         if not checkpoint.task.is_generative:

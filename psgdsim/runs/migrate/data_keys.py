@@ -1,0 +1,56 @@
+"""The keys with which today's readers give an earlier run the samples that it was trained on.
+
+Up to 0.27, the last column was the target, every other column an input, every spelling a word of its own, and single
+rows were held out. A run's arrays fit only that reading.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+from psgdsim.base.io.files import read_json_object
+from psgdsim.base.io.model_metadata import METADATA_FILE
+from psgdsim.data.labels import plain_spelling
+
+
+def with_former_reading(keys: Mapping[str, Any], folder: Path) -> dict[str, Any]:
+    """Return the section `data` of a run's scenario; that of a run which has today's keys is unchanged."""
+    if keys.get("kind") not in ("table", "images") or "hold_out" in keys or "test_share" not in keys:
+        return dict(keys)
+    described = read_json_object(folder / "summary.json").get("data") or {}
+    meaning = read_json_object(folder / METADATA_FILE)
+    upgraded = {**keys, "hold_out": "rows"}
+    classes = meaning.get("classes") or described.get("classes", {}).get("names", [])
+    if _has_confusable(classes) and not keys.get("classes"):
+        upgraded["classes"] = classes
+    warnings = " ".join(described.get("warnings", ()))
+    if keys["kind"] == "images":
+        upgraded |= {"scale": None} if "are not scaled" in warnings else {}
+        return {"standardize": False} | upgraded
+    if "used in the order of the file" in warnings:
+        upgraded["sort_by"] = False
+    if keys.get("scale_target") and classes:
+        upgraded["predict"] = "class"
+    inputs = (meaning.get("inputs") or {}).get("names", [])
+    return {"scale_target": False} | upgraded | _former_columns(keys, described, inputs)
+
+
+def _former_columns(keys: Mapping[str, Any], described: Mapping[str, Any], inputs: Sequence[str]) -> dict[str, Any]:
+    """Return the keys for the target, the inputs and the words that are spelled alike."""
+    columns = described.get("inputs", {}).get("columns", {}).get("names")
+    columns = columns or list(dict.fromkeys(name.partition("=")[0] for name in inputs))
+    former: dict[str, Any] = {} if keys.get("text") else {"keep": columns}
+    if any(guess.startswith("the target is the last column") for guess in described.get("guesses", ())):
+        former["target"] = described["target"].partition("; groups by ")[0].removesuffix(", a number")
+    words = {
+        column: [name[len(column) + 1 :] for name in inputs if name.startswith(f"{column}=")] for column in columns
+    }
+    if confusable := {column: own for column, own in words.items() if _has_confusable(own)}:
+        former["categories"] = confusable | (keys.get("categories") or {})
+    return former
+
+
+def _has_confusable(words: Sequence[str]) -> bool:
+    return len(set(map(plain_spelling, words))) < len(words)

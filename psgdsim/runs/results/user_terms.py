@@ -1,0 +1,95 @@
+"""Give a run's PyTorch module all that the run has done to its inputs and targets."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import Any, Final
+
+from psgdsim.base.io.model_metadata import ColumnScale
+from psgdsim.base.lazy import jax, np
+from psgdsim.base.output.log import warn
+from psgdsim.core.task import Task
+from psgdsim.data.tabular.new_rows import encode_frame
+from psgdsim.data.tabular.summary import input_scale_of
+from psgdsim.models import layers
+from psgdsim.models.pytorch import user_samples
+from psgdsim.models.pytorch.tensors import channels_first, to_tensor, torch
+
+MAX_LABEL: Final = 1000
+"""Larger whole numbers, such as years, are names of classes, and no indices of outputs."""
+
+
+def with_user_terms(module: Any, task: Task, data_keys: Mapping[str, Any]) -> Any:
+    """Return a task's module, with hooks that take the user's samples and give the user's targets."""
+    data = task.dataset
+    if (convert_outputs := _output_conversion(module, task)) is not None:
+        module.register_forward_hook(user_samples.OutputHook(convert_outputs))
+    convert_inputs = _table_inputs(task, data_keys) if data.input_columns else _image_inputs(task, data_keys)
+    if convert_inputs is not None:
+        module.register_forward_pre_hook(user_samples.InputHook(convert_inputs), with_kwargs=True)
+    return module
+
+
+def scaled_outputs_note(scale: ColumnScale) -> str:
+    """Return a note on how to convert a model's scaled outputs to the target's units."""
+    return f"its outputs are scaled: {scale.names[0]} = {scale.means[0]:.9g} + {scale.spreads[0]:.9g} * output"
+
+
+def _table_inputs(task: Task, data_keys: Mapping[str, Any]) -> user_samples.TableInputs:
+    data = task.dataset
+    scale = data.input_scale or input_scale_of(data.input_columns)
+    first_number = 0 if data_keys.get("as_passed") else 1
+    encode = partial(encode_frame, data.input_columns, scale.names, first_number)
+    return user_samples.TableInputs(scale, data.input_scale is not None, data_keys.get("window"), encode)
+
+
+def _image_inputs(task: Task, data_keys: Mapping[str, Any]) -> user_samples.ImageInputs | None:
+    data, prepared = task.dataset, task.model.setup.prepared
+    shift, spread = data.pixel_moments
+    is_standardized = bool(np.any(shift) or np.any(np.not_equal(spread, 1)))
+    is_checkpoint = not task.model.facts.takes_arrays  # its own image processor gives floats with channels first
+    if not is_standardized and (data.pixel_unit is None or is_checkpoint):
+        return None
+    shape = None
+    if prepared is not None and prepared.gets_channels_first:
+        height, width, channels = (*data.input_shape, 1)[:3]
+        shape = channels, height, width
+    resizes = bool(data_keys.get("size") or data_keys.get("grey"))
+    return user_samples.ImageInputs(shape, data.pixel_unit or 1, data.pixel_moments, resizes)
+
+
+def _output_conversion(module: Any, task: Task) -> Callable[[Any], Any] | None:
+    scale = task.dataset.target_scale
+    if scale is not None and _predicts_the_target(module, task):
+        return partial(user_samples.in_target_units, scale.means[0], scale.spreads[0])
+    if scale is not None:
+        warn("export-differs", scaled_outputs_note(scale))
+    names = task.dataset.class_names
+    has_class_logits = task.model.loss is layers.cross_entropy and task.model.own_loss is None
+    if not (has_class_logits and task.model.facts.takes_arrays and names and all(map(str.isdecimal, names))):
+        return None
+    labels = list(map(int, names))
+    are_indices = max(labels) <= MAX_LABEL and len(set(labels)) == len(labels)
+    return partial(user_samples.at_labels, labels) if are_indices and labels != list(range(len(labels))) else None
+
+
+def _predicts_the_target(module: Any, task: Task) -> bool:
+    """Return whether the model's output is one number per sample; more have a meaning that only the user knows."""
+    inputs = task.dataset.train_inputs[task.dataset.trial_ids(np.arange(2))]
+    if task.model.own_loss is None:
+        return bool(jax.eval_shape(task.model.apply, task.backward.shapes, inputs).size == len(inputs))
+    outputs = module_outputs(module, task, inputs)
+    return outputs is not None and outputs.size == len(inputs)
+
+
+def module_outputs(module: Any, task: Task, inputs: np.ndarray) -> np.ndarray | None:
+    """Return the outputs of a module without hooks for rows of a task's data; None if only its loss can call it."""
+    prepared, like = task.model.setup.prepared, next(module.parameters())
+    batch = to_tensor(np.asarray(inputs)).to(like)
+    try:
+        with torch.no_grad():
+            result = module(channels_first(batch) if prepared and prepared.gets_channels_first else batch)
+        return np.asarray(getattr(result, "logits", result).float().cpu().numpy())
+    except Exception:  # the user's code may raise anything
+        return None
