@@ -257,7 +257,8 @@ class _TableReader:
         inputs = [column for column in table.columns if column not in (table.target, table.group)]
         inputs = [column for column in inputs if not column.is_left_out and column.name != self.request.text]
         has_titles = self.format not in ("numpy", "libsvm")
-        for column in inputs if has_titles else ():
+        has_others = len(inputs) > 1 or self.request.is_series
+        for column in inputs if has_titles and has_others else ():
             if column.name in (*self.request.keep, *self.request.categories, *self.request.scales):
                 continue
             place = table.columns.index(column)

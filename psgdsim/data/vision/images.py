@@ -198,7 +198,7 @@ def _read_train_and_test(
 
 
 def _plain_labels(split: LabelledImages) -> set[float | str]:
-    return {normalize_label(str(label)) for label in np.unique(without_one_hot(split.labels))}
+    return {normalize_label(str(label)) for label in np.unique(split.labels)}
 
 
 def _read_splits(path: Path, request: _ImageRequest) -> _ImageSplits:
@@ -307,7 +307,7 @@ def _join_arrays(path: Path, arrays: Mapping[str, list[np.ndarray]]) -> Labelled
 
 def _labels_by_row(labels: np.ndarray, num_images: int) -> np.ndarray:
     """Return labels with one row for each image; MATLAB saves a vector as one row."""
-    return labels[0] if labels.shape == (1, num_images) else labels
+    return labels[0] if labels.shape == (1, num_images) else without_one_hot(labels)
 
 
 def _channels_last(images: np.ndarray) -> np.ndarray:

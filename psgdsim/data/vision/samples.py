@@ -15,7 +15,7 @@ from psgdsim.data.preprocessing import PixelScale, scale_pixels
 from psgdsim.data.source import DataProvenance
 from psgdsim.data.splits import fixed_permutation
 from psgdsim.data.streams import StreamedRows, some_rows
-from psgdsim.data.targets import are_whole, as_numbers_to_predict, known_rows, without_one_hot
+from psgdsim.data.targets import are_whole, as_numbers_to_predict, known_rows
 from psgdsim.data.vision.leaf_images import FEMNIST_CLASSES, is_femnist
 
 WHITE: Final = 255
@@ -69,6 +69,9 @@ def make_samples(
     train: LabelledImages, test: LabelledImages | None, options: SampleOptions, source: DataProvenance
 ) -> ImageSamples:
     """Return the samples of the images to train on, and of those to test with if the data has any."""
+    if test is not None and train.labels.shape[1:] != test.labels.shape[1:]:
+        shapes = f"{train.labels.shape[1:]} in training and {test.labels.shape[1:]} in the test"
+        raise DatasetError(f"data images: expected labels of one shape; got {shapes}")
     labels = train.labels if test is None else np.concatenate([train.labels, test.labels])
     rows = known_rows(labels, source)
     targets, num_outputs = _targets(labels[rows], options, source, has_users=train.users is not None)
@@ -108,7 +111,6 @@ def _targets(
     is_open = options.predict is None and not options.classes
     if options.predict == "number" or (is_open and demand is not None and demand.targets == "numbers"):
         return as_numbers_to_predict(_parse_numbers(labels), source)
-    labels = without_one_hot(labels)
     if is_open and labels.dtype.kind in "biuf" and (labels.ndim > 1 or not are_whole(labels)):
         return as_numbers_to_predict(labels, source)
     if labels.ndim > 1:

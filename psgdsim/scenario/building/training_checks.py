@@ -11,6 +11,7 @@ from psgdsim.base.lazy import jax, np
 from psgdsim.base.user_code.content_hash import factory_digest
 from psgdsim.base.user_code.functions import code_names
 from psgdsim.core.task import Task
+from psgdsim.data.base import Dataset
 from psgdsim.data.blocks.stream_order import StreamDataset
 from psgdsim.data.targets import class_problems
 from psgdsim.models import hub
@@ -38,11 +39,7 @@ def check_training(scenario: Scenario, strategy: Strategy, task: Task) -> None:
 
 def _problems(scenario: Scenario, strategy: Strategy, task: Task) -> Iterator[str]:
     yield from (f"model: {reason}" for reason in task.model.setup.refusals)
-    source = task.dataset.source  # a site refuses its own data as it encodes it
-    yield from (f"data: {reason}" for reason in (source.refusals if source else ()))
-    if not scenario.data.parameters.get("classes"):
-        has_own_loss = predicted_kind(scenario.model.build()) == "own"
-        yield from (f"data: {reason}" for reason in class_problems(task.dataset, has_own_loss=has_own_loss))
+    yield from (f"data: {reason}" for reason in data_problems(scenario, task.dataset))
     yield from _missing_tokenizer(scenario, task)
     yield from _clients_without_a_batch(scenario, strategy, task)
     yield from _short_micro_batches(task)
@@ -51,6 +48,14 @@ def _problems(scenario: Scenario, strategy: Strategy, task: Task) -> Iterator[st
     yield from _unused_parameters_in_shards(strategy, task)
     yield from _short_scheduler(task)
     yield from _normalised_single_samples(scenario, strategy, task)
+
+
+def data_problems(scenario: Scenario, dataset: Dataset) -> Iterator[str]:
+    """Yield the reasons not to train on a data set; a site refuses its own files as it encodes them."""
+    if dataset.source is not None:
+        yield from dataset.source.refusals
+    if not scenario.data.parameters.get("classes"):
+        yield from class_problems(dataset, has_own_loss=predicted_kind(scenario.model.build()) == "own")
 
 
 def _missing_tokenizer(scenario: Scenario, task: Task) -> Iterator[str]:

@@ -33,26 +33,14 @@ def test_a_folder_with_splits(tmp_path):
         "data: skipped, not a table: README.md",
         "data: dropped, no value in the column 'y': 1",
     ]
-    assert "the target is the last column, 'y'" in summary_lines(dataset)[-1]
+    assert "the target is the column 'y'" in summary_lines(dataset)[-1]
     assert dataset_warnings(dataset) == ["data: 1 of 2 test samples have classes that training lacks: c"]
     assert describe_dataset(dataset)["files"]["test"] == {"count": 1, "names": ["test.csv"]}
 
 
-@pytest.mark.parametrize(
-    ("header", "row", "warning"),
-    [
-        ("who,y", "u{i},{odd}", "'who' has a new word in nearly every row"),
-        ("x,y", "{odd},u{i}", "'y' has a new word in nearly every row"),
-        ("Id,y", "{i},{odd}", "'Id' numbers the rows"),
-        ("label,x", "{odd},{i}.5", "'label' is an input"),
-        ("x,y", "{odd},17000000{i:02}.5", "set scale_target"),
-        ("x,z,y", "{i},a,{odd}\n1,Ab,0\n2,ab.,1", "'Ab' and 'ab.'"),
-        ("x,z,y", "{i},,{odd}", "columns without any value: z"),
-    ],
-)
-def test_suspicious_columns(header, row, warning, tmp_path):
-    (tmp_path / "a.csv").write_text("\n".join([header, *(row.format(i=i, odd=i % 2) for i in range(40))]))
-    assert warning in dataset_warnings(data.table("a.csv").load(0))[0]
+def test_an_empty_column_is_reported(tmp_path):
+    (tmp_path / "a.csv").write_text("x,z,y\n" + "1,,0\n2,,1\n" * 5)
+    assert dataset_warnings(data.table("a.csv").load(0)) == ["data: columns without any value: z"]
 
 
 def test_the_description_of_many_files_is_short(tmp_path):

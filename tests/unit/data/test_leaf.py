@@ -38,7 +38,8 @@ def test_femnist_has_images_and_writers(tmp_path, monkeypatch):
         assert (found.num_outputs, found.train_targets.tolist(), found.has_images) == (62, [0, 61, 10, 2], True)
         assert (found.train_groups.tolist(), found.test_groups.tolist()) == ([0, 0, 1, 1], [1, 2, 0])
     alone = data.images(str(tmp_path / "train"), size=(14, 14), test_share=0.25).load(0)
-    assert (alone.train_inputs.shape, len(alone.test_groups)) == ((3, 14, 14), 1)
+    assert (alone.train_inputs.shape, len(alone.test_groups)) == ((2, 14, 14), 2)
+    assert set(alone.train_groups).isdisjoint(alone.test_groups)
 
 
 @pytest.mark.parametrize("x", [[[0.5] * 5], ["a.jpg"], [[0.5] * 4, [0.5] * 9]])

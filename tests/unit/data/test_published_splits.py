@@ -17,7 +17,6 @@ from pyarrow import parquet
 
 from psgdsim import data
 from psgdsim.base.errors import DatasetError
-from psgdsim.data.report import dataset_warnings
 
 
 @pytest.fixture(autouse=True)
@@ -96,7 +95,7 @@ def test_libsvm_files_share_their_features():
     put("a9a.t", "-1 0:1\n")
     dataset = data.table(".").load(0)
     assert (dataset.train_inputs.shape, dataset.test_inputs.tolist()) == ((2, 4), [[1, -1, -1, -1]])
-    assert "a9a.t beside a9a is not read" in dataset_warnings(data.table("a9a").load(0))[0]
+    assert data.table("a9a").load(0).test_inputs.tolist() == [[1, -1, -1, -1]]
 
 
 def test_beside_a_table_a_text_file_is_a_note_unless_it_is_libsvm():

@@ -69,7 +69,8 @@ def test_missing_and_infinite_cells_are_counted_where_the_model_sees_them(tmp_pa
         "the column's mean for missing numbers (2 in b, 1 in a)",
         "no category for missing words (1 in colour)",
     ]
-    assert "infinite numbers count as missing, and become the column's mean (1 in a)" in data.source.warnings[-1]
+    assert "'y': expected finite numbers; got 1 infinite" in data.source.refusals[0]
+    assert "expected finite numbers; got infinite ones (1 in a)" in data.source.refusals[1]
     assert data.source.dropped == {"no value in the column 'y'": 1, "an infinite value in the column 'y'": 1}
 
 

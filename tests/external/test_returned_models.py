@@ -1,0 +1,180 @@
+"""A returned or exported model has the run's score on the user's own samples; PyTorch computes that score."""
+
+from __future__ import annotations
+
+import json
+
+import numpy as np
+import pandas as pd
+import pytest
+from builders.scenarios import small_scenario
+from PIL import Image
+from safetensors import safe_open
+from safetensors.numpy import load_file
+
+import psgdsim
+from psgdsim.errors import PsgdsimError
+from psgdsim.models import from_torch
+
+torch = pytest.importorskip("torch")
+nn, F = torch.nn, torch.nn.functional
+
+NUM, NUM_TRAIN = 96, 64
+RANDOM = np.random.default_rng(0)
+Y = RANDOM.integers(3, size=NUM)
+VITALS = RANDOM.normal([60, 130], [10, 15], (NUM, 2)) + 12 * Y[:, None]
+BYTES = (RANDOM.integers(100, size=(NUM, 6, 6, 3)) + 60 * Y[:, None, None, None]).astype("uint8")
+FRAME = pd.DataFrame({
+    "Id": np.arange(NUM),
+    "age": np.where(np.arange(NUM) % 9, VITALS[:, 0], np.nan),
+    "stage": pd.Categorical(np.array(["1", "2", "NA"])[Y]),
+    "seen": pd.date_range("2024-01-01", periods=NUM),
+    "ill": Y,
+})  # fmt: skip
+
+
+@pytest.fixture(autouse=True)
+def _here(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("PSGDSIM_TORCH_PROCESSES", "1")
+
+
+def flat(width, outputs=3):
+    return lambda: nn.Sequential(nn.Flatten(), nn.Linear(width, outputs))
+
+
+def convolution(channels=3):
+    return nn.Sequential(nn.Conv2d(channels, 2, 3), nn.Flatten(), nn.Linear(32, 3))
+
+
+def train(model, inputs, targets, **keys):
+    parts = [
+        (inputs[rows], targets if isinstance(targets, str) else targets[rows]) for rows in np.s_[:NUM_TRAIN, NUM_TRAIN:]
+    ]
+    scenario = small_scenario(world_size=2, optimizer={"kind": "adam", "learning_rate": 0.03})
+    overrides = {f"data.{key}": value for key, value in keys.items()}
+    return psgdsim.run(scenario, model=model, data=tuple(parts), overrides=overrides, quiet=True)
+
+
+def assert_run_loss(run, outputs, targets):
+    targets = torch.as_tensor(np.array(targets))
+    if targets.is_floating_point():
+        loss = 0.5 * (outputs.reshape(targets.shape) - targets).square().sum() / len(targets)
+    else:
+        loss = F.cross_entropy(outputs, targets)
+    assert loss.item() == pytest.approx(run.summary["final"]["test_loss"], rel=1e-3)
+
+
+class Recorder(nn.Linear):
+    """Fails unless it gets rows of the expected array, bit for bit."""
+
+    def __init__(self, expected, outputs):
+        super().__init__(expected[0].size, outputs)
+        self.expected = torch.as_tensor(expected).float()
+
+    def forward(self, inputs):
+        assert (inputs.float()[:, None] == self.expected).flatten(2).all(2).any(1).all()
+        return super().forward(inputs.float().flatten(1) / 100)
+
+
+@pytest.mark.parametrize(
+    ("inputs", "targets", "predict"),
+    [
+        (VITALS, Y + 1, "class"),
+        (RANDOM.normal(size=(NUM, 2, 4, 4)), Y, "class"),
+        (RANDOM.normal(size=(NUM, 5, 2)), VITALS, "number"),
+        (BYTES, 10.0 * Y, "number"),
+    ],
+    ids=["labels from 1", "two channels", "sequences and two targets", "bytes"],
+)
+def test_a_module_gets_arrays_as_passed(inputs, targets, predict):
+    run = train(from_torch(lambda outputs: Recorder(inputs, outputs), predict), inputs, targets)
+    assert run.summary["data"]["guesses"] == []
+    assert_run_loss(run, run.module()(torch.as_tensor(inputs[NUM_TRAIN:])), targets[NUM_TRAIN:])
+
+
+def test_a_loss_gets_tokens_and_targets_as_passed():
+    tokens, ratings = RANDOM.integers(50, size=(NUM, 4)), 2 * Y + 1
+
+    def loss(net, batch):
+        return (net(batch[0])[:, 0] - batch[1]).square().mean()
+
+    run = train(from_torch(lambda: nn.EmbeddingBag(50, 1), loss=loss), tokens, ratings)
+    own = loss(run.module(), [torch.as_tensor(array[NUM_TRAIN:]) for array in (tokens, ratings)])
+    assert own.item() == pytest.approx(run.summary["final"]["test_loss"], rel=1e-4)
+    with pytest.raises(PsgdsimError, match="only your loss knows what they are"):
+        train(from_torch(flat(2, 1), loss=loss), pd.DataFrame(VITALS), ratings)
+
+
+@pytest.mark.parametrize(
+    ("make", "inputs", "targets", "keys"),
+    [
+        (flat(2), VITALS, Y, {"standardize": True}),
+        (flat(2), np.ma.masked_greater(VITALS, 170), Y, {}),
+        (flat(2), VITALS, 2 * Y + 1, {}),
+        (convolution, BYTES, Y, {}),
+        (lambda: convolution(1), BYTES[..., 0].astype(int), Y, {"standardize": True, "scale": "centered"}),
+        (flat(6), FRAME, "ill", {}),
+    ],
+    ids=["standardized", "masked", "renumbered", "bytes for a convolution", "grey", "frame"],
+)
+def test_a_module_repeats_what_the_run_did_to_the_samples(make, inputs, targets, keys):
+    is_frame = isinstance(targets, str)
+    run = train(
+        from_torch((lambda shape, outputs: nn.Linear(*shape, outputs)) if is_frame else make), inputs, targets, **keys
+    )
+    samples = inputs[NUM_TRAIN:]
+    samples = samples[samples.columns[::-1]] if is_frame else samples
+    assert_run_loss(run, run.module()(samples), (Y if is_frame else targets)[NUM_TRAIN:])
+
+
+def test_a_series_in_a_frame_gives_windows_and_the_targets_units():
+    frame = pd.DataFrame({"watts": 900 + 50 * np.sin(np.arange(NUM))}, index=FRAME["seen"])
+    run = train(from_torch(flat(3, 1), "number"), frame, "watts", window=3, scale_target=True)
+    errors = run.module()(frame[NUM_TRAIN:-1])[:, 0].detach().numpy() - frame["watts"][NUM_TRAIN + 3 :]
+    spread = frame["watts"][3:NUM_TRAIN].std(ddof=0)
+    assert 0.5 * np.mean((errors / spread) ** 2) == pytest.approx(run.summary["final"]["test_loss"], rel=1e-3)
+
+
+def test_a_module_of_image_files_takes_what_to_tensor_gives(tmp_path):
+    for number, (pixels, label) in enumerate(zip(BYTES, Y, strict=True)):
+        folder = tmp_path / "images" / ("train" if number < NUM_TRAIN else "test") / "abc"[label]
+        folder.mkdir(parents=True, exist_ok=True)
+        Image.fromarray(pixels).save(folder / f"{number}.png")
+    scenario = small_scenario(world_size=2, data={"kind": "images", "path": "images", "standardize": True})
+    run = psgdsim.run(scenario, model=from_torch(convolution), quiet=True)
+    images = torch.as_tensor(BYTES[NUM_TRAIN:]).permute(0, 3, 1, 2) / 255
+    assert_run_loss(run, run.module()(images), Y[NUM_TRAIN:])
+    exported = convolution()
+    exported.load_state_dict(export(run, from_torch(convolution)))
+    assert_run_loss(run, exported(images), Y[NUM_TRAIN:])
+
+
+def export(run, model=None):
+    psgdsim.save_model(run.folder, "model.safetensors", model=model)
+    return {name: torch.as_tensor(array) for name, array in load_file("model.safetensors").items()}
+
+
+def test_an_export_takes_unscaled_columns_and_gives_the_targets_units():
+    def make():
+        return nn.Sequential(nn.Linear(2, 2), nn.Tanh(), nn.Linear(2, 1))
+
+    model, prices = from_torch(make, "number"), 5000 + 30 * VITALS[:, 0]
+    run = train(model, pd.DataFrame(VITALS), prices, scale_target=True)
+    exported, samples = make(), torch.as_tensor(VITALS[NUM_TRAIN:]).float()
+    exported.load_state_dict(export(run, model))
+    errors = (exported(samples)[:, 0].detach().numpy() - prices[NUM_TRAIN:]) / prices[:NUM_TRAIN].std()
+    assert 0.5 * np.mean(errors**2) == pytest.approx(run.summary["final"]["test_loss"], rel=1e-3)
+    with safe_open("model.safetensors", "numpy") as file:
+        assert json.loads(file.metadata()["meaning"])["inputs"]["means"] == [0, 0]
+
+
+def test_an_export_of_a_built_in_model_takes_the_arrays_and_trains_on_as_the_run():
+    run = train(psgdsim.models.softmax_regression(), VITALS, Y)
+    arrays = export(run, psgdsim.models.softmax_regression())
+    assert_run_loss(run, torch.as_tensor(VITALS[NUM_TRAIN:]).float() @ arrays["weight"] + arrays["bias"], Y[NUM_TRAIN:])
+    further = [
+        psgdsim.run(small_scenario(model={"kind": "softmax_regression", "weights": weights}), data=(VITALS + 1, Y))
+        for weights in (str(run.folder), "model.safetensors")
+    ]
+    np.testing.assert_allclose(further[0].params["weight"], further[1].params["weight"], atol=1e-5)
