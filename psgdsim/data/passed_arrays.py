@@ -43,6 +43,8 @@ def load_passed(
     kind = {"class": "classes", "number": "numbers", None: demand.targets}[predict]
     targets, num_outputs = _targets(all_labels[rows], kind, source)
     source.are_classes_guessed &= predict is None
+    if targets.dtype.kind != "f":
+        source.derive("classes", "the classes", "[NAME, ...]")
     num_train = len(labels[0])
     if len(inputs) > 1:
         source.use("test", [path])
