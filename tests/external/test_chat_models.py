@@ -177,7 +177,7 @@ def test_parquet_is_read_as_json_is(folders, tmp_path):
 
 def test_a_template_may_refuse_a_conversation(transformers, folders, tmp_path):
     tokenizer_of(transformers, "$A", "{{ raise_exception('No users') }}").save_pretrained(tmp_path)
-    with pytest.raises(PsgdsimError, match="row 1: the chat template refuses it: No users"):
+    with pytest.raises(PsgdsimError, match='row 1: the chat template refuses it with "No users"'):
         chat(str(folders / "pairs.json"), str(tmp_path)).load(0)
 
 

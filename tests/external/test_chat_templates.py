@@ -9,6 +9,8 @@ import pytest
 
 from psgdsim.data import chat, report
 from psgdsim.data.language import chat_reading, chat_tokens
+from psgdsim.data.language.tokens import Vocabulary
+from psgdsim.data.source import DataProvenance
 from psgdsim.errors import PsgdsimError
 
 tokenizers = pytest.importorskip("tokenizers")
@@ -86,7 +88,7 @@ def load(folder, template, rows, **keys):
             ["<end>"],
         ),
         (
-            each(refusing("m.role == 'tool' and m.tool_call_id|length != 9") + HEAD + TEXT + "<end>"),
+            each(refusing("m.role == 'tool'") + HEAD + TEXT + "<end>"),
             WITH_TOOL[:4],
             ["call f <end>", "one <end>"],
             ["<end>"],
@@ -101,7 +103,7 @@ def load(folder, template, rows, **keys):
         "always a prompt",
         "output in the turn",
         "no system",
-        "strict ids",
+        "no tool",
     ],
 )
 def test_an_answer_is_learnt_with_its_end_and_nothing_else(template, messages, learnt, stops, tmp_path):
@@ -116,14 +118,55 @@ def test_an_answer_is_learnt_with_its_end_and_nothing_else(template, messages, l
     assert report.dataset_warnings(data) == []
 
 
-def test_text_dropped_by_template_or_tokenizer_gets_warnings(tmp_path):
+def words(row):
+    return " ".join(WORDS[token] for token in row if token >= 0)
+
+
+def test_a_system_message_that_the_template_would_drop_goes_to_the_user(tmp_path):
     template = each("{% if m.role != 'system' %}" + HEAD + TEXT + "<end>{% endif %}")
-    rows = [[said("system", "rules"), TALK[0], said("assistant", "one three", reasoning="why")], TALK]
-    assert report.dataset_warnings(load(tmp_path, template, rows)) == [
-        "data: the tokenizer lacks some of the text: 1 of 2 answers (50%) have <unk>",
-        "data: keys of messages that are not used: reasoning",
-        "data: the chat template leaves out the text of 1 system messages; template: false uses none",
-    ]
+    data = load(tmp_path, template, [[said("system", "rules"), *TALK[:2]]])
+    assert words(data.train_inputs[0]) == "<user> rules ask <end> <assistant> one"
+    assert data.source.refusals == data.source.warnings == []
+
+
+@pytest.mark.parametrize(
+    ("turn", "messages", "omitted"),
+    [
+        ("{{ m.content if loop.revindex < 3 or m.role != 'user' }}", [said("user", "rules"), *TALK[1:]], "the user"),
+        ("{{ m.content if not m.tool_calls }}", WITH_TOOL[:4], "a tool call"),
+    ],
+)
+def test_other_dropped_text_is_refused(turn, messages, omitted, tmp_path):
+    [refusal] = load(tmp_path, each(HEAD + turn + "<end>"), [TALK[:2], messages]).source.refusals
+    assert re.search(f"row 2: the chat template leaves out {omitted}.*`data.template: false`", refusal)
+
+
+def test_the_templates_own_error_is_quoted(tmp_path):
+    template = each(refusing("m.role == 'tool' and m.tool_call_id|length != 9") + HEAD + TEXT + "<end>")
+    with pytest.raises(PsgdsimError, match=r'row 1: the chat template refuses it with "no": .*data\.template: false'):
+        load(tmp_path, template, [WITH_TOOL])
+
+
+def test_a_template_gets_a_fixed_date(tmp_path):
+    today = "{{ 'one' if strftime_now is defined and strftime_now('%d %b %Y, %-m') == '26 Jul 2024, 7' else 'two' }}"
+    data = load(tmp_path, today + PLAIN, [TALK[:2]])
+    assert words(data.train_inputs[0]) == "one <user> ask <end> <assistant> one"
+    assert data.source.warnings == []
+
+
+def test_a_few_unknown_tokens_are_noted_and_many_refused(tmp_path):
+    few, many = (load(tmp_path, PLAIN, [[TALK[0], said("assistant", f"{text}three")]]) for text in ("one " * 8, ""))
+    assert "1 of 10 tokens of the answers are unknown to the tokenizer" in few.source.guesses
+    assert few.source.refusals == few.source.warnings == []
+    assert many.source.refusals[0].startswith("1 of 2 tokens of the answers are unknown to the tokenizer: expected")
+    source = DataProvenance()
+    Vocabulary(str(tmp_path / "tokenizer"), source).encode_rows(["one three", "four"], 8)
+    assert source.refusals[0].startswith("2 of 3 tokens of the texts are unknown")
+
+
+def test_unused_keys_are_named(tmp_path):
+    data = load(tmp_path, PLAIN, [[TALK[0], TALK[1] | {"sent": "at noon"}]])
+    assert report.dataset_warnings(data) == ["data: keys of messages that are not used: sent"]
 
 
 def test_huge_rows_are_cut_before_they_are_tokenized(tmp_path, monkeypatch):

@@ -9,7 +9,7 @@ from pydantic import Field
 
 from psgdsim.base.errors import DatasetError
 from psgdsim.base.lazy import np
-from psgdsim.base.parts.settings import DataPath
+from psgdsim.base.parts.settings import ColumnName, DataPath
 from psgdsim.data.base import Dataset, DatasetPart, register_dataset
 from psgdsim.data.language.chat_reading import Request, TokenizedChats, read_chats
 from psgdsim.data.language.chat_rows import Columns
@@ -33,6 +33,7 @@ def chat(
     prompt: str | tuple[str, ...] | None = None,
     completion: str | None = None,
     group: str | None = None,
+    leave_out: tuple[ColumnName, ...] = (),
     test_path: DataPath | None = None,
     template: bool = True,
     text_to_text: bool | None = None,
@@ -57,6 +58,7 @@ def chat(
         prompt: the column with the prompts, or several that are joined by an empty line; null to guess.
         completion: the column with the answers to the prompts; null to guess.
         group: a column with each row's group, such as its client; partitions use it.
+        leave_out: columns and keys of messages to ignore, such as a rating; `weight: 0` still counts.
         test_path: the file or folder to test with; null for a split in `path`, or else `test_share`.
         template: whether to apply the tokenizer's chat template, if it has one.
         text_to_text: whether the samples are for an encoder-decoder model, such as T5; null if the `config.json`
@@ -68,7 +70,9 @@ def chat(
     if messages is not None and (prompt or completion):
         raise ValueError("messages: expected either this column, or prompt and completion; got both")
     prompts = (prompt,) if isinstance(prompt, str) else prompt or ()
-    columns = Columns(prompts, messages or completion, group, quoting, has_messages=messages is not None)
+    columns = Columns(
+        prompts, messages or completion, group, quoting, has_messages=messages is not None, leave_out=leave_out
+    )
     request = Request(path, test_path, columns, tokenizer, length, template, text_to_text)
 
     @within_memory(f"data chat: {path}")

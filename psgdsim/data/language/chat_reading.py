@@ -71,9 +71,8 @@ def read_chats(request: Request) -> TokenizedChats:
     entry = _cache_entry(request, files, source)
     if entry is not None and (cached := cache.load(entry)) is not None:
         return _restore_chats(*cached)
-    reader = _ChatReader(request, files[0][0], source)
-    chats = reader.read(*files)
-    if entry is not None and not reader.depends_on_date:
+    chats = _ChatReader(request, files[0][0], source).read(*files)
+    if entry is not None:
         shape = [chats.store.num_samples, chats.store.is_text_to_text]
         cache.save(entry, chats.store.vector, chats._asdict() | {"store": shape, "source": vars(chats.source)})
     return chats
@@ -110,13 +109,9 @@ class _ChatReader:
         self._encoder = ChatEncoder(
             request.tokenizer, request.length, source, template=request.template, text_to_text=request.text_to_text
         )
-        self._review = ChatDiagnostics(self._encoder)
+        self._review = ChatDiagnostics(self._encoder, source, self._columns.leave_out)
         self._groups: dict[str, int] = {}
         self._num_rows = self._num_train = 0
-
-    @property
-    def depends_on_date(self) -> bool:
-        return self._encoder.template is not None and "strftime_now" in self._encoder.template.text
 
     def read(self, train: Sequence[TableFile], test: Sequence[TableFile]) -> TokenizedChats:
         def samples() -> Iterator[tuple[ChatSample, int, int]]:
@@ -126,7 +121,7 @@ class _ChatReader:
 
         encoder = self._encoder
         store = ChatSampleStore(*pack_samples(samples()), encoder.is_text_to_text)
-        self._review.record(self._source, self._length)
+        self._review.record(self._length)
         source = replace(self._source, inputs=self._columns.inputs, groups=[*self._groups])
         return TokenizedChats(store, source, self._num_train, encoder.size, encoder.stops)
 
@@ -144,13 +139,14 @@ class _ChatReader:
 
     def _read_rows(self, file: TableFile) -> Iterator[tuple[_DraftRow, int]]:
         """Yield each row with its weight in a batch."""
-        for number, conversation, group in read_conversations(file, self._columns, self._source):
-            if number % PROGRESS_ROWS == 0:
-                log_progress(f"data: {file}: {number:,} rows are tokenized")
-            self._review.add_conversation(conversation)
+        for row in read_conversations(file, self._columns, self._source):
+            if row.number % PROGRESS_ROWS == 0:
+                log_progress(f"data: {file}: {row.number:,} rows are tokenized")
+            place = f"{file}: row {row.number}"
             try:
-                drafts = self._encoder.make_drafts(conversation)
+                drafts = self._encoder.make_drafts(row.conversation)
             except ValueError as error:
-                raise ValueError(f"{file}: row {number}: {error}") from None
+                raise ValueError(f"{place}: {error}") from None
+            self._review.add_row(place, row, drafts)
             num_characters = sum(len(part.text) for draft in drafts for part in draft.parts)
-            yield _DraftRow(drafts, group), _CHARACTER_NBYTES * num_characters
+            yield _DraftRow(drafts, row.group), _CHARACTER_NBYTES * num_characters

@@ -1,13 +1,17 @@
-"""Diagnostics for data `chat`: an example sample, and warnings that unintended tokens are learnt."""
+"""Diagnostics for data `chat`: an example sample, and the refusals of data that would not be learnt as meant."""
 
 from __future__ import annotations
 
 import itertools
+from collections.abc import Sequence
 from typing import Final
 
-from psgdsim.base.errors import format_list
-from psgdsim.data.language.chat_tokens import ChatEncoder, ChatSample
-from psgdsim.data.language.messages import HANDLED_KEYS, Conversation, has_weight
+from psgdsim.base.errors import format_list, format_value
+from psgdsim.data.language.chat_rows import ChatRow
+from psgdsim.data.language.chat_template import WITHOUT_TEMPLATE
+from psgdsim.data.language.chat_tokens import ChatEncoder, ChatSample, SampleDraft
+from psgdsim.data.language.messages import HANDLED_KEYS, is_rating
+from psgdsim.data.language.tokens import UnknownTokens
 from psgdsim.data.source import DataProvenance
 
 _MAX_EXAMPLE_CHARS: Final = 160
@@ -18,55 +22,60 @@ _MAX_EXAMPLE_SEGMENTS: Final = 6
 
 
 class ChatDiagnostics:
-    """A collector that inspects each conversation and sample once, for the example and the warnings."""
+    """A collector that inspects each row and sample once, and records what it finds in `source`."""
 
-    def __init__(self, encoder: ChatEncoder) -> None:
+    def __init__(self, encoder: ChatEncoder, source: DataProvenance, leave_out: Sequence[str]) -> None:
         self._encoder = encoder
-        self._unknown_token = encoder.unknown_token
+        self._source = source
+        self._leave_out = leave_out
         self._keys: set[str] = set()
-        self._has_weights = False
-        self._example = ""
-        self._num_samples = self._num_cut = self._num_unknown_answers = self._num_unknown_prompts = 0
+        self._first_ratings: dict[str, str] = {}
+        self._first_omission = ""
+        self._num_samples = self._num_cut = 0
+        self._unknown_in_answers = UnknownTokens(encoder.unknown_token)
+        self._unknown_in_prompts = UnknownTokens(encoder.unknown_token)
 
-    def add_conversation(self, conversation: Conversation) -> None:
-        """Record the keys of a conversation's messages."""
-        self._keys.update(*conversation.messages)
-        self._has_weights |= any(has_weight(message) for message in conversation.messages if len(message) > 2)
+    def add_row(self, place: str, row: ChatRow, drafts: Sequence[SampleDraft]) -> None:
+        """Record a row's keys and ratings, and the text that its drafts lack."""
+        self._keys.update(*row.conversation.messages)
+        for name, value in row.ratings.items():
+            self._first_ratings.setdefault(name, f"{place}: {name} is {format_value(value)}")
+        for draft in drafts:
+            if draft.omitted and not self._first_omission:
+                self._first_omission = f"{place}: the chat template leaves out {draft.omitted}"
 
     def add_sample(self, sample: ChatSample) -> None:
         """Count a sample that is kept."""
-        self._example = self._example or self._format_example(sample)
+        self._source.example = self._source.example or self._format_example(sample)
         self._num_samples += 1
         self._num_cut += sample.is_cut
-        if self._unknown_token is not None:
-            are_learnt = sample.is_learnt[sample.tokens == self._unknown_token]
-            self._num_unknown_answers += bool(are_learnt.any())
-            self._num_unknown_prompts += not are_learnt.all()
+        self._unknown_in_answers.add(sample.tokens[sample.is_learnt])
+        self._unknown_in_prompts.add(sample.tokens[~sample.is_learnt])
 
-    def record(self, source: DataProvenance, length: int) -> None:
-        """Store the example and the warnings in `source`."""
-        source.example = self._example
-        total = self._num_samples
+    def record(self, length: int) -> None:
+        """Record the refusals, warnings and notes, once all samples are counted."""
+        source = self._source
+        if self._first_ratings:
+            first = next(iter(self._first_ratings.values()))
+            names = ", ".join([*self._leave_out, *self._first_ratings])
+            source.refusals.append(
+                f"{first}, but an answer is either learnt in full or not at all: remove the answers that are not to be "
+                f"learnt; to learn all others, write `data.leave_out: [{names}]`"
+            )
+        if self._first_omission:
+            source.refusals.append(f"{self._first_omission}: {WITHOUT_TEMPLATE}")
+        self._unknown_in_answers.record(source, "the answers")
+        self._unknown_in_prompts.record(source, "the prompts")
         if self._num_cut:
-            source.warn("dropped-samples", f"{self._num_cut:,} of {total:,} samples are cut to length: {length}")
-        counts = {"answers": self._num_unknown_answers, "prompts": self._num_unknown_prompts}
-        if shares := [f"{num:,} of {total:,} {name} ({num / total:.0%})" for name, num in counts.items() if num]:
-            token = self._encoder.decode([self._unknown_token or 0])
-            source.warn("suspect-data", f"the tokenizer lacks some of the text: {' and '.join(shares)} have {token}")
-        template = self._encoder.template
-        text = "" if template is None else template.text
-        if unused := sorted(key for key in self._keys - HANDLED_KEYS if key not in text):
+            counts = f"{self._num_cut:,} of {self._num_samples:,}"
+            source.warn("dropped-samples", f"{counts} samples are cut to length: {length}")
+        if unused := self._unused_keys():
             source.warn("unused-columns", f"keys of messages that are not used: {format_list(unused)}")
-        if self._has_weights:
-            source.warn("unused-columns", "a message's weight other than 0 counts as 1")
-        for kind, num in () if template is None else (+template.num_dropped).items():
-            source.warn(
-                "chat-template", f"the chat template leaves out the text of {num:,} {kind}; template: false uses none"
-            )
-        if "strftime_now" in text:
-            source.warn(
-                "chat-template", "the chat template may write today's date, so that the samples change every day"
-            )
+
+    def _unused_keys(self) -> list[str]:
+        template = "" if self._encoder.template is None else self._encoder.template.text
+        others = self._keys - HANDLED_KEYS - {*self._leave_out}
+        return sorted(key for key in others if key not in template and not is_rating(key))
 
     def _format_example(self, sample: ChatSample) -> str:
         """Return a sample's text in one line, with the learnt parts between « and »."""

@@ -9,9 +9,10 @@ from dataclasses import replace
 from typing import Any, Final, NamedTuple
 
 from psgdsim.base.errors import format_list, format_value
-from psgdsim.base.tables.cells import TableReadOptions, as_texts
+from psgdsim.base.tables.cells import ColumnFilter, TableChunk, TableReadOptions, as_texts
 from psgdsim.base.tables.formats import detect_format
 from psgdsim.base.tables.reading import check_column, read_chunks
+from psgdsim.data.language.message_lists import read_message_lists
 from psgdsim.data.language.messages import (
     LIST_START,
     ChatMessage,
@@ -19,10 +20,13 @@ from psgdsim.data.language.messages import (
     are_messages,
     content_to_text,
     is_learnt,
+    is_neutral,
+    is_rating,
     parse_list_cell,
     parse_messages,
     without_nulls,
 )
+from psgdsim.data.language.tool_calls import parse_tools
 from psgdsim.data.reading.table_files import TableFile
 from psgdsim.data.source import DataProvenance
 
@@ -49,7 +53,12 @@ _COMPLETION_COLUMNS: Final = (
     "summary",
     "highlights",
 )
-_RATING_COLUMNS: Final = ("chosen", "label")
+_OTHER_PROMPT_PARTS: Final = frozenset(
+    {*_PROMPT_COLUMNS, "context", "contexts", "passage", "paragraph", "story", "choices", "options", "schema"}
+) - {"source"}
+"""The columns without which a guessed prompt is probably incomplete; `source` often names a row's origin."""
+
+_PREFERENCE_PAIR: Final = frozenset({"chosen", "rejected"})
 _SYSTEM_COLUMNS: Final = ("system", "system_prompt")
 _ID_COLUMNS: Final = re.compile(r"(.*[ _.])?(id|idx|index|uuid)|unnamed: 0", re.IGNORECASE)
 
@@ -57,13 +66,17 @@ Record = dict[str, Any]
 
 
 class Columns(NamedTuple):
-    """The columns to read, and how; a conversation is in `completion` alone if there is no `prompt`."""
+    """The columns to read, and how; a conversation is in `completion` alone if there is no `prompt`.
+
+    `leave_out` has the columns and the messages' keys that are known not to matter.
+    """
 
     prompt: tuple[str, ...]
     completion: str | None
     group: str | None
     quoting: bool | None
     has_messages: bool
+    leave_out: tuple[str, ...] = ()
     system: str | None = None
     history: str | None = None
 
@@ -71,6 +84,26 @@ class Columns(NamedTuple):
     def inputs(self) -> list[str]:
         """The columns that the model sees."""
         return [*filter(None, (self.system, self.history, *self.prompt, self.completion))]
+
+    def is_unused_rating(self, name: str) -> bool:
+        """Return whether a column seems to rate the answers, and has no other purpose."""
+        return is_rating(name) and name not in (*self.inputs, self.group, *self.leave_out)
+
+
+class ChatRow(NamedTuple):
+    """A row that has a prompt and an answer.
+
+    Attributes:
+        number: counted from 1, without the header.
+        conversation: the row's messages.
+        group: the name of the row's group.
+        ratings: by column or key, the values which say that an answer is not to count in full.
+    """
+
+    number: int
+    conversation: Conversation
+    group: str
+    ratings: Record
 
 
 def choose_columns(file: TableFile, requested: Columns, source: DataProvenance) -> Columns:
@@ -80,24 +113,30 @@ def choose_columns(file: TableFile, requested: Columns, source: DataProvenance) 
         ValueError: the file has neither messages, nor prompts and completions.
     """
     options = TableReadOptions(header=True, parts=file.parts, quoting=requested.quoting, keeps_values=True)
-    cells = next(read_chunks(file.path, lambda name: name.lower() == "history", options)).columns
-    unused = {
-        name.lower(): name for name in cells if name not in (*requested.prompt, requested.completion, requested.group)
-    }
+    cells = next(_read_chunks(file, lambda name: name.lower() == "history", options)).columns
+    taken = *requested.prompt, requested.completion, requested.group, *requested.leave_out
+    unused = {name.lower(): name for name in cells if name not in taken}
+    is_preference_pair = _PREFERENCE_PAIR.issubset(map(str.lower, cells))
 
     def take_first(candidates: Collection[str]) -> tuple[str, ...]:
         return next(((unused.pop(name),) for name in candidates if name in unused), ())
 
+    message_names: Collection[str] = _MESSAGE_COLUMNS
+    prompt_names: Collection[str] = _PROMPT_COLUMNS
+    completion_names: Collection[str] = _COMPLETION_COLUMNS
+    if is_preference_pair:  # the chosen answer is learnt; a column of messages then leads up to it
+        prompt_names = *_PROMPT_COLUMNS, *_MESSAGE_COLUMNS
+        message_names = () if unused.keys() & prompt_names else ("chosen",)
+        completion_names = ("chosen",)
     prompt, completion = requested.prompt, requested.completion
-    if not prompt and not completion and (match := take_first(_MESSAGE_COLUMNS)):
+    if not prompt and not completion and (match := take_first(message_names)):
         completion = match[0]
         source.guess(f"messages: {completion}")
     elif not requested.has_messages:
-        if not prompt and (
-            prompt := take_first(_PROMPT_COLUMNS) + take_first(_CONTEXT_COLUMNS) or take_first(["text"])
-        ):
+        if not prompt and (prompt := take_first(prompt_names) + take_first(_CONTEXT_COLUMNS) or take_first(["text"])):
             source.guess(f"prompt: [{', '.join(prompt)}]")
-        if not completion and (completion := "".join(take_first(_COMPLETION_COLUMNS))):
+            _refuse_partial_prompt(file, prompt, unused, source)
+        if not completion and (completion := "".join(take_first(completion_names))):
             source.guess(f"completion: {completion}")
         if not prompt or not completion:
             raise ValueError(
@@ -109,30 +148,35 @@ def choose_columns(file: TableFile, requested: Columns, source: DataProvenance) 
     )
     history = "".join(take_first(["history"])) if has_history else ""
     system = "".join(take_first(_SYSTEM_COLUMNS))
-    _warn_of_unused_columns(unused, source)
-    return requested._replace(prompt=prompt, completion=completion, system=system or None, history=history or None)
+    _name_unused_columns(unused, source)
+    # The ratings beside a pair are the reason for the choice, which is made.
+    leave_out = (*requested.leave_out, *filter(is_rating, cells)) if is_preference_pair else requested.leave_out
+    return requested._replace(
+        prompt=prompt, completion=completion, leave_out=leave_out, system=system or None, history=history or None
+    )
 
 
-def _warn_of_unused_columns(unused: dict[str, str], source: DataProvenance) -> None:
-    if ratings := [name for name in _RATING_COLUMNS if name in unused]:
-        source.warn(
-            "unused-columns",
-            f"every answer is learnt, whatever the column {ratings[0]} says; for pairs of preferences, set prompt, and "
-            "completion: chosen",
+def _refuse_partial_prompt(
+    file: TableFile, prompt: tuple[str, ...], unused: dict[str, str], source: DataProvenance
+) -> None:
+    if parts := [name for key, name in unused.items() if key in _OTHER_PROMPT_PARTS]:
+        source.refusals.append(
+            f"{file}: the prompt may need {format_list(parts)}, too: write `data.prompt: "
+            f"[{', '.join([*prompt, *parts])}]`, in any order, or else `data.prompt: [{', '.join(prompt)}]`"
         )
-    others = [
-        name
-        for key, name in unused.items()
-        if name != "tools" and key not in ratings and not _ID_COLUMNS.fullmatch(key)
-    ]
-    if others:
+
+
+def _name_unused_columns(unused: dict[str, str], source: DataProvenance) -> None:
+    def is_expected(key: str) -> bool:
+        is_checked_by_row = is_rating(key) and key != "chosen"
+        return key in ("tools", "rejected") or is_checked_by_row or _ID_COLUMNS.fullmatch(key) is not None
+
+    if others := [name for key, name in unused.items() if not is_expected(key)]:
         source.warn("unused-columns", f"columns that are not used: {format_list(others)}; prompt may name several")
 
 
-def read_conversations(
-    file: TableFile, columns: Columns, source: DataProvenance
-) -> Iterator[tuple[int, Conversation, str]]:
-    """Yield the number, the conversation and the group of each row that has a prompt and an answer.
+def read_conversations(file: TableFile, columns: Columns, source: DataProvenance) -> Iterator[ChatRow]:
+    """Yield each row that has a prompt and an answer.
 
     Raises:
         ValueError: a row is no conversation.
@@ -150,7 +194,18 @@ def read_conversations(
         elif _lacks_prompt(conversation, columns):
             source.drop("no prompt", 1)
         else:
-            yield number, conversation, str(record.get(columns.group or "")).strip()
+            group = str(record.get(columns.group or "")).strip()
+            yield ChatRow(number, conversation, group, _ratings(record, conversation, columns))
+
+
+def _ratings(record: Record, conversation: Conversation, columns: Columns) -> Record:
+    holders = record, *(conversation.messages[index] for index in conversation.answers)
+    return {
+        name: value
+        for holder in holders
+        for name, value in holder.items()
+        if columns.is_unused_rating(name) and not is_neutral(value)
+    }
 
 
 def _lacks_prompt(conversation: Conversation, columns: Columns) -> bool:
@@ -165,13 +220,21 @@ def _read_records(file: TableFile, columns: Columns, source: DataProvenance) -> 
     options = replace(options, quoting=columns.quoting, text=columns.completion, keeps_blanks=True)
     # Of several columns of a prompt, only the first must be there: Alpaca's `input` may be absent from a whole file.
     needed = [*filter(None, (*columns.prompt[:1], columns.completion, columns.group))]
-    wanted = {*needed, *columns.inputs, "tools"}
-    for piece in read_chunks(file.path, wanted.__contains__, options):
+    wanted = {*needed, *columns.inputs} | ({"tools"} - {*columns.leave_out})
+
+    def is_wanted(name: str) -> bool:
+        return name in wanted or columns.is_unused_rating(name)
+
+    for piece in _read_chunks(file, is_wanted, options):
         is_first_file = str(file) == source.files["train"][0]
         for name in [*needed, *columns.prompt] if is_first_file else needed:
             check_column(file.path, piece, name)
-        cells = {name: as_texts(column) for name, column in piece.columns.items() if name in wanted}
+        cells = {name: as_texts(column) for name, column in piece.columns.items() if is_wanted(name)}
         yield from (dict(zip(cells, values, strict=True)) for values in zip(*cells.values(), strict=True))
+
+
+def _read_chunks(file: TableFile, is_wanted: ColumnFilter, options: TableReadOptions) -> Iterator[TableChunk]:
+    return read_message_lists(file.path) or read_chunks(file.path, is_wanted, options)
 
 
 def _build_conversation(record: Record, columns: Columns, *, has_lists: bool) -> Conversation:
@@ -194,7 +257,7 @@ def _build_conversation(record: Record, columns: Columns, *, has_lists: bool) ->
     answers = [index for index, message in enumerate(messages) if index not in prompt_indices and is_learnt(message)]
     tools = without_nulls(parse_list_cell(record.get("tools"), LIST_START))
     has_tools = tools.strip() if isinstance(tools, str) else tools
-    return Conversation(messages, answers, tools if has_tools else None, is_pair)
+    return Conversation(messages, answers, parse_tools(tools) if has_tools else None, is_pair)
 
 
 def _completion_turns(record: Record, columns: Columns, *, may_be_serialized: bool) -> list[ChatMessage] | None:

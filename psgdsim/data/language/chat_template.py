@@ -7,20 +7,29 @@ token, as in GLM, it includes the token that opens the next turn.
 from __future__ import annotations
 
 import bisect
-import collections
 import contextlib
 import functools
 import itertools
 import re
 from collections.abc import Callable
-from typing import Any, Final
+from datetime import date
+from typing import Any, Final, NamedTuple
 
-from psgdsim.data.language import chat_forms
+from psgdsim.base.errors import format_value
 from psgdsim.data.language.messages import ChatMessage, Conversation
+from psgdsim.data.language.tool_calls import call_names, with_last_call_renamed
 from psgdsim.data.source import DataProvenance
 
 Span = tuple[int, int]
 """The start and the exclusive end of a range of characters in a text."""
+
+WITHOUT_TEMPLATE: Final = "change the row, or write `data.template: false` to use no template"
+"""The ways forward if a template cannot write a conversation."""
+
+TEMPLATE_DATE: Final = date(2024, 7, 26)
+"""What a template gets as today's date, so that samples stay the same; Llama 3.1's template has this one."""
+
+_DATE_DIRECTIVES: Final = [f"%{letter}" for letter in "aAbBdHIjmMpSyY"]
 
 _PLACEHOLDER: Final = "\ue000"
 """A private-use character that replaces a message, to locate the message in the rendered text."""
@@ -28,8 +37,34 @@ _PLACEHOLDER: Final = "\ue000"
 _GENERATION_TAG: Final = re.compile(r"\{%-?\s*generation\s*-?%\}")
 _PROBE_QUESTION: Final = {"role": "user", "content": "?"}
 _PROBE_ANSWER: Final = {"role": "assistant", "content": _PLACEHOLDER}
+_PROBE_REPLY: Final = {"role": "assistant", "content": "!"}
+_PROBE_CALL: Final = {"type": "function", "id": "call00000", "function": {"name": "f", "arguments": {}}}
+_PROBE_FUNCTION: Final = {"name": "f", "description": "f", "parameters": {"type": "object", "properties": {}}}
+_ROLE_PROBES: Final = {
+    "system": Conversation([{"role": "system", "content": _PLACEHOLDER}, _PROBE_QUESTION, _PROBE_REPLY], []),
+    "tool": Conversation(
+        [
+            _PROBE_QUESTION,
+            {"role": "assistant", "content": "", "tool_calls": [_PROBE_CALL]},
+            {"role": "tool", "content": _PLACEHOLDER, "tool_call_id": _PROBE_CALL["id"], "name": "f"},
+            _PROBE_REPLY,
+        ],
+        [],
+        tools=[{"type": "function", "function": _PROBE_FUNCTION}],
+    ),
+}
+"""For each role that some templates lack, a conversation in which that role says the placeholder."""
+
 _NUM_MATCHED_CHARS: Final = 16
 """The number of characters matched at either end of a message to confirm that the message was rendered."""
+
+
+class RenderedChat(NamedTuple):
+    """A conversation's text, the spans to learn, and a description of a message or call that the text lacks, if any."""
+
+    text: str
+    spans: list[Span]
+    omitted: str
 
 
 class ChatTemplate:
@@ -37,8 +72,8 @@ class ChatTemplate:
 
     Attributes:
         text: the template, or all the tokenizer's named templates.
+        writes_calls: whether the template has a form for tool calls.
         stops: the tokens that have ended the last turn of a conversation.
-        num_dropped: by kind, the messages and calls whose text the template has left out.
     """
 
     def __init__(self, tokenizer: Any, source: DataProvenance) -> None:
@@ -46,8 +81,12 @@ class ChatTemplate:
         self._source = source
         self._variables = tokenizer.special_tokens_map
         self.text = str(tokenizer.chat_template)
+        self.writes_calls = "tool_calls" in self.text
         self.stops: set[str] = set()
-        self.num_dropped: collections.Counter[str] = collections.Counter()
+        self._preamble = ""
+        if "strftime_now" in self.text:
+            source.guess(f"the chat template gets {TEMPLATE_DATE} as today's date")
+            self._preamble = _fixed_date_macro()
         self._has_marks = bool(_GENERATION_TAG.search(self.text))
         self._has_prompt: dict[str, bool] = {}
         # A tokenizer may have thousands of added tokens, of which its template uses a few.
@@ -58,52 +97,57 @@ class ChatTemplate:
         added = sorted((token for token in tokenizer.get_added_vocab() if token.strip() and token in used), key=len)
         self._special_tokens = tuple(reversed(added))
         self._lacks_end_token = not any(token in closing for token in self._special_tokens)
+        self._missing_roles = [role for role, probe in _ROLE_PROBES.items() if not self._writes_placeholder(probe)]
         with contextlib.suppress(ValueError):  # the end of a turn is needed even if all answers are cut
             self.render_with_spans(Conversation([_PROBE_QUESTION, _PROBE_ANSWER], [1]), 2**20)
-        self.num_dropped.clear()
 
-    def render_with_spans(self, conversation: Conversation, limit: int) -> tuple[str, list[Span]]:
+    def render_with_spans(self, conversation: Conversation, limit: int) -> RenderedChat:
         """Return the text of a conversation, and the spans to learn, at least in the first `limit` characters.
 
         Raises:
             ValueError: the template rejects the conversation.
         """
-        conversation, text, marks = self._render_accepted_form(conversation)
-        self._count_dropped(conversation, text)
+        conversation = self._with_known_roles(conversation)
+        text, marks = self._render(
+            conversation.tools, conversation.messages, return_assistant_tokens_mask=self._has_marks
+        )
+        omitted = self._omitted_message(conversation, text)
         spans: list[Span] = []
         for index in conversation.answers:
             if spans and spans[-1][1] > limit:
                 break
             start, end = self._find_turn(conversation, index, text)
             text, end = self._close_turn(text, start, end, conversation.messages[index])
-            names = chat_forms.called_function_names(conversation.messages[index])
-            self.num_dropped["tool calls"] += sum(name not in text[start:end] for name in names)
+            if any(name not in text[start:end] for name in call_names(conversation.messages[index])):
+                omitted = omitted or "a tool call"
             spans += _generated_spans(text, (start, end), marks)
             if index == len(conversation.messages) - 1:
                 self.stops.update(self._trailing_tokens(text[start:end])[:1])
-        return text, spans
+        return RenderedChat(text, spans, omitted)
 
-    def _render_accepted_form(self, conversation: Conversation) -> tuple[Conversation, str, list[Span]]:
-        """Return the first form of a conversation that the template accepts, with text and `generation` marks."""
-        errors = []
-        for form, changes in chat_forms.candidate_forms(conversation, self.text):
-            try:
-                text, marks = self._render(form.tools, form.messages, return_assistant_tokens_mask=self._has_marks)
-            except ValueError as error:
-                errors.append(error)
-                continue
-            for change in changes:
-                self._source.guess(change)
-            return form, text, marks
-        raise errors[0]
+    def _writes_placeholder(self, probe: Conversation) -> bool:
+        messages = probe.messages if self.writes_calls else probe.with_calls_as_text().messages
+        try:
+            return _PLACEHOLDER in self._render_text(probe.tools, messages)
+        except ValueError:
+            return False
 
-    def _count_dropped(self, conversation: Conversation, text: str) -> None:
+    def _with_known_roles(self, conversation: Conversation) -> Conversation:
+        for role in self._missing_roles:
+            if any(message["role"] == role for message in conversation.messages):
+                self._source.guess(f"the chat template has no role {role}, so the user says these messages")
+                conversation = conversation.without_role(role)
+        return conversation
+
+    def _omitted_message(self, conversation: Conversation, text: str) -> str:
         for index, message in enumerate(conversation.messages):
             content = message["content"].strip()
+            if content[:_NUM_MATCHED_CHARS] in text or content[-_NUM_MATCHED_CHARS:] in text:
+                continue
             # The content may only be escaped.
-            if content[:_NUM_MATCHED_CHARS] not in text and content[-_NUM_MATCHED_CHARS:] not in text:
-                marked = self._render_replaced(conversation, index, message | {"content": _PLACEHOLDER})
-                self.num_dropped[f"{message['role']} messages"] += _PLACEHOLDER not in marked
+            if _PLACEHOLDER not in self._render_replaced(conversation, index, message | {"content": _PLACEHOLDER}):
+                return f"the {message['role']} message {format_value(content)}"
+        return ""
 
     # --- the turn of an answer --------------------------------------------------------------------------------
 
@@ -134,9 +178,9 @@ class ChatTemplate:
 
     def _end_of_calls(self, conversation: Conversation, index: int, text: str) -> int | None:
         """Return the end of a turn with tool calls; a template may include the tool outputs in that turn."""
-        marked = chat_forms.with_call_name_suffix(conversation.messages[index], _PLACEHOLDER)
-        if marked is None:
+        if not (names := call_names(conversation.messages[index])):
             return None
+        marked = with_last_call_renamed(conversation.messages[index], names[-1] + _PLACEHOLDER)
         head, mark, _ = self._render_replaced(conversation, index, marked).partition(_PLACEHOLDER)
         closing = self._render_replaced(conversation, index, marked, is_last=True).partition(_PLACEHOLDER)[2]
         if mark and text.startswith(head):
@@ -218,14 +262,20 @@ class ChatTemplate:
 
         render: Any = render_jinja_template
         try:
-            template = self._tokenizer.get_chat_template(None, tools)
+            template = self._preamble + self._tokenizer.get_chat_template(None, tools)
             [text], marks = render([messages], tools, chat_template=template, **options, **self._variables)
         except Exception as error:  # a template can raise anything
             reason = " ".join(str(error).split())
-            raise ValueError(
-                f"the chat template refuses it: {reason}; remove the row, or set template: false"
-            ) from None
+            raise ValueError(f'the chat template refuses it with "{reason}": {WITHOUT_TEMPLATE}') from None
         return text, marks[0] if marks else []
+
+
+def _fixed_date_macro() -> str:
+    """Return a line of Jinja that hides the function `strftime_now`; `transformers` passes on no other function."""
+    values = {directive: TEMPLATE_DATE.strftime(directive) for directive in _DATE_DIRECTIVES}
+    values |= {directive.replace("%", "%-"): value.removeprefix("0") for directive, value in values.items()}
+    filters = "".join(f" | replace('{directive}', '{value}')" for directive, value in values.items())
+    return "{% macro strftime_now(format) %}{{ format" + filters + " }}{% endmacro %}\n"
 
 
 def _generated_spans(text: str, turn: Span, marks: list[Span]) -> list[Span]:
@@ -242,7 +292,7 @@ def _generated_spans(text: str, turn: Span, marks: list[Span]) -> list[Span]:
 def _split_at_placeholder(text: str) -> tuple[str, str]:
     head, mark, tail = text.rpartition(_PLACEHOLDER)
     if not mark:
-        raise ValueError("the chat template leaves out an answer; template: false uses none")
+        raise ValueError(f"the chat template leaves out an answer: {WITHOUT_TEMPLATE}")
     return head, tail
 
 

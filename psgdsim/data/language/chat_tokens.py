@@ -9,11 +9,10 @@ from operator import itemgetter
 from typing import Any, Final, NamedTuple
 
 from psgdsim.base.lazy import np
-from psgdsim.data.language import chat_forms
 from psgdsim.data.language.chat_template import ChatTemplate, Span
 from psgdsim.data.language.messages import Conversation
 from psgdsim.data.language.tokenizer_files import load_chat_tokenizer
-from psgdsim.data.language.tokens import CHARS_PER_TOKEN, Vocabulary, max_characters
+from psgdsim.data.language.tokens import CHARS_PER_TOKEN, Vocabulary, max_characters, unknown_token_name
 from psgdsim.data.source import DataProvenance
 
 MAX_MESSAGES: Final = 2000
@@ -46,10 +45,17 @@ class TextSegment(NamedTuple):
 
 
 class SampleDraft(NamedTuple):
-    """A sample before tokenization, and whether answers were dropped to meet the length limit."""
+    """A sample before tokenization.
+
+    Attributes:
+        parts: the texts.
+        is_cut: whether answers were dropped to meet the length limit.
+        omitted: as in `RenderedChat`.
+    """
 
     parts: list[TextSegment]
     is_cut: bool = False
+    omitted: str = ""
 
 
 class ChatEncoder:
@@ -99,7 +105,7 @@ class ChatEncoder:
         tokenizer = self._tokenizer
         if tokenizer is None:
             return None
-        name = tokenizer.unk_token or getattr(tokenizer.backend_tokenizer.model, "unk_token", None) or "<unk>"
+        name = tokenizer.unk_token or unknown_token_name(tokenizer.backend_tokenizer)
         token: int | None = tokenizer.backend_tokenizer.token_to_id(name)
         return None if token in (tokenizer.eos_token_id, tokenizer.bos_token_id, *self.stops) else token
 
@@ -136,11 +142,12 @@ class ChatEncoder:
                 f"expected at most {MAX_MESSAGES:,} messages; got {len(conversation.messages):,}: split it"
             )
         is_cut = trimmed.answers != conversation.answers
+        if trimmed.has_calls and (self.template is None or not self.template.writes_calls):
+            self._source.guess("tool calls are written as JSON, because no chat template has a form for them")
+            trimmed = trimmed.with_calls_as_text()
         if self.template is not None:
-            return [SampleDraft([TextSegment(*self.template.render_with_spans(trimmed, self._max_chars))], is_cut)]
-        if chat_forms.has_tool_calls(trimmed):
-            self._source.guess(chat_forms.CALLS_AS_TEXT)
-            trimmed = chat_forms.with_calls_as_text(trimmed)
+            text, spans, omitted = self.template.render_with_spans(trimmed, self._max_chars)
+            return [SampleDraft([TextSegment(text, spans)], is_cut, omitted)]
         if not self.is_text_to_text:
             return [SampleDraft([*self._plain_segments(trimmed)], is_cut)]
         pairs = ((_prompt_text(trimmed, index), trimmed.messages[index]["content"]) for index in trimmed.answers)

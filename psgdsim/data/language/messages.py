@@ -10,6 +10,7 @@ import re
 from typing import Any, Final, NamedTuple
 
 from psgdsim.base.errors import format_value, name_hint
+from psgdsim.data.language import tool_calls
 
 ChatMessage = dict[str, Any]
 
@@ -24,6 +25,10 @@ LIST_START: Final = re.compile(r"\s*\[")
 _CONTENT_KEYS: Final = ("content", "value", "text", "parts")
 _LOSS_KEYS: Final = ("train", "training", "loss", "weight", "loss_weight")
 """The keys with which OpenAI, Axolotl, ms-swift and LLaMA-Factory say that a turn is not to be learnt."""
+
+_RATING_NAME: Final = re.compile(
+    r"(.*[ _.])?(label|rating|score|reward|weight)|chosen|kto_tag|(is_)?(accepted|correct)", re.IGNORECASE
+)
 
 HANDLED_KEYS: Final = frozenset({"role", "content", "tool_calls", "tool_call_id", *_LOSS_KEYS})
 """The message keys that take effect without a chat template."""
@@ -43,6 +48,27 @@ class Conversation(NamedTuple):
     answers: list[int]
     tools: Any = None
     is_pair: bool = False
+
+    @property
+    def has_calls(self) -> bool:
+        """Whether the assistant calls a tool."""
+        return any("tool_calls" in message for message in self.messages)
+
+    def with_calls_as_text(self) -> Conversation:
+        """Return the conversation with the tool calls written as JSON in the messages' content."""
+        return self._replace(messages=[*map(tool_calls.with_calls_as_text, self.messages)])
+
+    def without_role(self, role: str) -> Conversation:
+        """Return the conversation with the messages of `role` as the user's, whose adjacent messages are merged."""
+        messages: list[ChatMessage] = []
+        new_indices = []
+        for original in self.messages:
+            message = {"role": "user", "content": original["content"]} if original["role"] == role else original
+            if messages and message["role"] == messages[-1]["role"] == "user":
+                message = {"role": "user", "content": f"{messages.pop()['content']}\n\n{message['content']}"}
+            new_indices.append(len(messages))
+            messages.append(message)
+        return self._replace(messages=messages, answers=[new_indices[index] for index in self.answers])
 
 
 def parse_list_cell(cell: Any, start: re.Pattern[str] = _OBJECT_LIST_START) -> Any:
@@ -81,9 +107,14 @@ def is_learnt(message: ChatMessage) -> bool:
     return message["role"] == "assistant" and not (is_empty or is_off)
 
 
-def has_weight(message: ChatMessage) -> bool:
-    """Return whether a message is to count more or less than others."""
-    return any(isinstance(weight := message.get(key), int | float) and weight not in (0, 1) for key in _LOSS_KEYS)
+def is_rating(name: str) -> bool:
+    """Return whether a column or a message's key has a name that usually rates or weights an answer."""
+    return _RATING_NAME.fullmatch(name) is not None
+
+
+def is_neutral(rating: Any) -> bool:
+    """Return whether a rating is missing, or says that the answer counts in full."""
+    return rating is None or str(rating).strip().lower() in ("", "nan", "true", "yes", "1", "1.0")
 
 
 def parse_messages(cell: Any) -> list[ChatMessage] | None:
@@ -110,7 +141,7 @@ def without_nulls(value: Any) -> Any:
 
 
 def _normalize_message(raw: ChatMessage) -> ChatMessage:
-    role = str(raw.pop("role", None) or raw.pop("from", None)).strip()
+    role = str(raw.pop("role", None) or raw.pop("from", "")).strip()
     if role.lower() not in _ROLES:
         raise ValueError(f"unknown role {format_value(role)}; {name_hint(role, sorted({*_ROLES.values()}))}")
     calls = raw.pop("tool_calls", None) or _pop_calls_of_other_forms(raw, role)
@@ -118,10 +149,9 @@ def _normalize_message(raw: ChatMessage) -> ChatMessage:
     if not key and not calls and raw:
         raise ValueError(f"expected a message with content; got the keys {', '.join(raw)}")
     content = content_to_text(raw.pop(key, None))
-    for call in calls if isinstance(calls, list) else ():  # OpenAI has the arguments as a text, templates as an object
-        with contextlib.suppress(ValueError, LookupError, TypeError):
-            call["function"]["arguments"] = json.loads(call["function"]["arguments"])
-    return {"role": _ROLES[role.lower()], "content": content, **raw, **({"tool_calls": calls} if calls else {})}
+    message = {"role": _ROLES[role.lower()], "content": content, **raw}
+    parsed_calls = tool_calls.parse_calls(calls) if calls else []
+    return message | {"tool_calls": parsed_calls} if parsed_calls else message
 
 
 def _pop_calls_of_other_forms(raw: ChatMessage, role: str) -> list[Any]:
@@ -133,7 +163,7 @@ def _pop_calls_of_other_forms(raw: ChatMessage, role: str) -> list[Any]:
         functions = decoded if isinstance(decoded, list) else [decoded]
         if functions and all(function["name"] for function in functions):
             del raw["value"]
-            return [{"type": "function", "function": function} for function in functions]
+            return functions
     return []
 
 

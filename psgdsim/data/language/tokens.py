@@ -31,6 +31,43 @@ PADDING: Final = -1
 END_OF_TEXT: Final = ("<|endoftext|>", "<|end_of_text|>", "</s>", "<eos>", "[SEP]")
 """The end-of-text tokens of GPT-2, Llama 3, Llama 2 and T5, Gemma, and BERT."""
 
+MAX_UNKNOWN_SHARE: Final = 0.2
+"""With more unknown tokens, a tokenizer is for another script; a vocabulary of words leaves about 5 % unknown."""
+
+
+class UnknownTokens:
+    """A count of the tokens that stand for text which a tokenizer lacks.
+
+    Args:
+        token: the tokenizer's token for such text; None if it has none.
+    """
+
+    def __init__(self, token: int | None) -> None:
+        self._token = token
+        self._num_unknown = self._num_tokens = 0
+
+    def add(self, tokens: np.ndarray) -> None:
+        """Count some tokens."""
+        if self._token is not None:
+            self._num_unknown += int(np.count_nonzero(tokens == self._token))
+            self._num_tokens += tokens.size
+
+    def record(self, source: DataProvenance, texts: str) -> None:
+        """Note a few unknown tokens in `texts`, and refuse many."""
+        finding = f"{self._num_unknown:,} of {self._num_tokens:,} tokens of {texts} are unknown to the tokenizer"
+        if self._num_unknown > MAX_UNKNOWN_SHARE * self._num_tokens:
+            source.refusals.append(
+                f"{finding}: expected at most {MAX_UNKNOWN_SHARE:.0%}; choose a model or a `data.tokenizer` for this "
+                "language, or write `data.tokenizer: null` for bytes"
+            )
+        elif self._num_unknown:
+            source.guess(finding)
+
+
+def unknown_token_name(tokenizer: Any) -> str:
+    """Return the token with which a `tokenizers.Tokenizer` replaces unknown text; a Unigram model does not tell."""
+    return getattr(tokenizer.model, "unk_token", None) or "<unk>"
+
 
 def max_characters(length: int) -> int:
     """Return how many characters of a text to tokenize, if only the first `length` tokens are needed."""
@@ -77,7 +114,16 @@ class Vocabulary:
             num_cut += len(tokens) > length or len(prefix) < len(text) or bool(encoding and encoding.overflowing)
         if num_cut:
             self._source.guesses.append(f"{num_cut:,} of {len(texts):,} different texts are cut to length: {length}")
+        self.review(rows[rows != PADDING])
         return rows
+
+    def review(self, tokens: np.ndarray) -> None:
+        """Record how much of a tokenized text is unknown to the tokenizer."""
+        if self.tokenizer is None or (name := unknown_token_name(self.tokenizer)) in END_OF_TEXT:
+            return
+        unknown = UnknownTokens(self.tokenizer.token_to_id(name))
+        unknown.add(tokens)
+        unknown.record(self._source, "the texts")
 
     def end_of_text(self, token: str | None) -> int:
         """Return the number of the token between documents: the given one, or else the usual one."""

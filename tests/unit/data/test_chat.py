@@ -7,6 +7,7 @@ import json
 
 import pytest
 
+import psgdsim
 from psgdsim.base.tables import json_tables
 from psgdsim.cli.scenarios import check
 from psgdsim.data import chat, report, text
@@ -14,6 +15,7 @@ from psgdsim.data.language.messages import parse_messages
 from psgdsim.errors import PsgdsimError
 
 HI, HELLO = {"role": "user", "content": "Hi"}, {"role": "assistant", "content": "Hello"}
+WRONG = {"role": "assistant", "content": "No"}
 CALL = {"role": "assistant", "content": None, "tool_calls": [{"function": {"name": "f", "arguments": '{"a": 1}'}}]}
 ENTITIES = '[{"type": "PER", "text": "A"}]'
 TALK = "user: Hi\nassistant: Hello", " Hello\0"
@@ -74,9 +76,81 @@ def test_a_function_call_of_sharegpt_is_a_tool_call():
     assert found == {"role": "assistant", "content": "", "tool_calls": [{"type": "function", "function": function}]}
 
 
-def test_ratings_that_are_not_used_are_named(tmp_path):
-    data = chat(written(tmp_path / "a.jsonl", [{"messages": [HI, HELLO], "label": False}])).load(0)
-    assert "whatever the column label says" in report.dataset_warnings(data)[0]
+@pytest.mark.parametrize(
+    "content",
+    [
+        f"{json.dumps([HI, HELLO])}\n\n{json.dumps([HI, HELLO])}\n",
+        json.dumps([HI, HELLO]),
+        json.dumps([[HI, HELLO]] * 2, indent=1),
+        2 * '[{"from": "human", "value": "Hi"}, {"from": "gpt", "value": "Hello"}]\r\n',
+    ],
+    ids=["lines", "one line", "array", "ShareGPT"],
+)
+@pytest.mark.parametrize(("name", "encoding"), [("a.jsonl", "utf-8"), ("a.json", "utf-16")])
+def test_a_row_may_be_a_bare_list_of_messages(content, name, encoding, tmp_path):
+    (tmp_path / name).write_bytes(content.encode(encoding))
+    data = chat(str(tmp_path / name), test_share=0).load(0)
+    assert [*map(read, data.train_inputs)] == [TALK[0]] * content.count("Hello")
+    assert read(data.train_targets[0]) == TALK[1]
+
+
+def test_a_bad_line_among_lists_of_messages_is_named(tmp_path):
+    with pytest.raises(PsgdsimError, match=r"a\.jsonl:2: expected a JSON list of messages in each line; got '7'"):
+        chat(written(tmp_path / "a.jsonl", [[HI, HELLO], 7])).load(0)
+
+
+@pytest.mark.parametrize(
+    ("row", "name", "value"),
+    [
+        ({"messages": [HI, HELLO], "label": False}, "label", "false"),
+        ({"messages": [HI, HELLO], "Quality_Score": 2}, "Quality_Score", "2"),
+        ({"messages": [HI, HELLO], "weight": 0}, "weight", "0"),
+        ({"messages": [HI, HELLO | {"weight": 0.5}]}, "weight", "0.5"),
+        ({"messages": [HI, HELLO | {"rating": "bad"}]}, "rating", "'bad'"),
+    ],
+)
+def test_rated_answers_are_refused_until_the_rating_is_left_out(row, name, value, tmp_path):
+    file = written(tmp_path / "a.jsonl", [{"messages": [HI, HELLO]}, row])
+    [refusal] = chat(file).load(0).source.refusals
+    assert refusal.lower().startswith(f"{file}: row 2: {name} is {value}, but".lower())
+    assert refusal.endswith(f"write `data.leave_out: [{name}]`")
+    source = chat(file, leave_out=(name,)).load(0).source
+    assert source.refusals == source.warnings == []
+
+
+def test_ratings_that_accept_every_answer_need_no_remark(tmp_path):
+    messages = [HI | {"weight": 0.5}, HELLO | {"weight": 0}, HI, HELLO | {"weight": 1}]
+    source = chat(written(tmp_path / "a.jsonl", [{"messages": messages, "label": True}])).load(0).source
+    assert source.refusals == source.warnings == []
+
+
+def test_a_refusal_stops_a_new_run(tiny, tmp_path):
+    (tmp_path / "a.csv").write_text("prompt,completion,label\n" + "a,b,1\nc,d,0\n" * 30, encoding="utf-8")
+    data = {"kind": "chat", "path": str(tmp_path / "a.csv")}
+    with pytest.raises(PsgdsimError, match="row 2: label is '0', but an answer is either learnt in full or not"):
+        psgdsim.run(tiny | {"model": {"kind": "transformer", "width": 8, "depth": 1}, "data": data})
+
+
+@pytest.mark.parametrize(
+    "row",
+    [
+        {"prompt": "Hi", "chosen": [HI, HELLO], "rejected": [HI, WRONG], "chosen_rating": 4},
+        {"chosen": [HI, HELLO], "rejected": [HI, WRONG]},
+        {"conversations": [HI], "chosen": HELLO, "rejected": WRONG},
+        {"prompt": [HI], "response": "No", "chosen": "Hello", "rejected": "No"},
+    ],
+)
+def test_of_a_pair_of_answers_the_chosen_one_is_learnt(row, tmp_path):
+    data = chat(written(tmp_path / "a.jsonl", [row])).load(0)
+    assert (read(data.train_inputs[0]), read(data.train_targets[0])) == TALK
+    assert data.source.refusals == []
+
+
+def test_a_guessed_prompt_that_may_lack_a_part_is_refused(tmp_path):
+    file = written(tmp_path / "a.jsonl", [{"passage": "It rains.", "question": "Wet?", "answer": "Yes"}])
+    [refusal] = chat(file).load(0).source.refusals
+    assert "write `data.prompt: [question, passage]`, in any order, or else `data.prompt: [question]`" in refusal
+    assert chat(file, prompt="question").load(0).source.refusals == []
 
 
 def test_a_row_with_a_history_still_needs_a_prompt(tmp_path):
@@ -156,6 +230,7 @@ def test_cut_and_dropped_samples_and_guesses_are_reported(tmp_path):
         ({"messages": [HI]}, {}, "expected samples with an answer; 1 have no answer"),
         ({"messages": [HI | {"role": "usr"}]}, {}, "row 1: unknown role 'usr'; did you mean 'user'"),
         ({"messages": [HI | {"content": [{"type": "image"}]}]}, {}, "row 1: expected a text"),
+        ({"messages": [CALL | {"tool_calls": [{"id": 1}]}]}, {}, "row 1: expected a tool call with the name of a"),
         ({"messages": [HI, HELLO]}, {"group": "who"}, "unknown column 'who'"),
         ({"prompt": "1", "output": "2"}, {"prompt": ("prompt", "inptu")}, "unknown column 'inptu'"),
     ],
