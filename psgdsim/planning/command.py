@@ -41,9 +41,9 @@ from psgdsim.runs.sweeps.plan import ScenarioSource, as_assignments
 from psgdsim.runs.sweeps.run import sweep_session
 from psgdsim.runs.sweeps.session import ReusePolicy
 from psgdsim.scenario import Scenario
-from psgdsim.scenario.fields import file_stem
 from psgdsim.scenario.keywords import explains_keywords
 from psgdsim.scenario.load import read_with_data
+from psgdsim.scenario.names import file_stem
 from psgdsim.scenario.parts.local_code import pins_digests
 from psgdsim.scenario.reading.diagnostics import override_label
 from psgdsim.scenario.reading.keys import value_at

@@ -25,7 +25,7 @@ from psgdsim.scenario.cluster import placement
 from psgdsim.scenario.cluster.hosts import HostsFile
 from psgdsim.scenario.cluster.relay import check_multicast
 from psgdsim.scenario.experiment import Experiment
-from psgdsim.scenario.fields import file_stem
+from psgdsim.scenario.names import file_stem
 from psgdsim.scenario.stored import resume_obstacle
 
 

@@ -18,6 +18,7 @@ from psgdsim.runs.without_accelerator import without_accelerator
 from psgdsim.scenario.building.privacy_checks import check_privacy
 from psgdsim.scenario.building.sites import rehearsal_access
 from psgdsim.scenario.experiment import Experiment, build
+from psgdsim.scenario.names import composed
 from psgdsim.scenario.schema import Scenario
 from psgdsim.scenario.site_keys import with_implied_sites
 
@@ -29,6 +30,7 @@ def check_site(scenario: Scenario, name: str) -> list[str]:
         PsgdsimError: the scenario has no such site, or the site's worker would fail.
     """
     scenario = with_implied_sites(scenario.model_copy(update={"sweep": None}))
+    name = composed(name)
     if name not in (sites := scenario.data.sites):
         hint = name_hint(name, sites) if sites else "it has no data.sites"
         raise ScenarioError(f"--site: scenario {scenario.name!r} has no site {format_value(name)}; {hint}")

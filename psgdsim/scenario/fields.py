@@ -27,13 +27,13 @@ from psgdsim.core.network_model import NetworkModel
 from psgdsim.core.trace import TraceLevel
 from psgdsim.models.sized import Dtype, Layers, Parameters
 from psgdsim.scenario.declarations import key
+from psgdsim.scenario.names import NAME_PATTERN, NAME_RULE, composed, is_name
 from psgdsim.scenario.other_names import every_in_rounds, without_usual_metrics
 from psgdsim.scenario.parts.families import FAMILIES
 from psgdsim.scenario.spec import FAMILY_KEY, DataSpec, PartSpec, SpecOf, custom_error, read_spec
 from psgdsim.scenario.sweep_section import Sweep
 from psgdsim.topologies.placement import Hosts
 
-NAME_PATTERN = r"(?![. ])[A-Za-z0-9._ -]{1,80}"
 MAX_WORLD_SIZE = 100_000
 MAX_SEED = 2**63 - 1
 MAX_EVENTS = 10_000
@@ -103,21 +103,13 @@ EvaluationSpan = Annotated[
 ]
 
 
-def file_stem(name: str) -> str:
-    """Return a scenario's name as the beginning of a file's or folder's name, which a shell needs no quotes for."""
-    return "-".join(name.split())
-
-
 def _read_name(value: object) -> object:
-    if not isinstance(value, str) or re.fullmatch(NAME_PATTERN, value) is None:
-        raise custom_error(
-            "expected",
-            "expected 1 to 80 of the characters A-Z a-z 0-9 . _ - and blanks, and no dot or blank at the beginning",
-        )
-    return value
+    if not isinstance(value, str) or not is_name(composed(value)):
+        raise custom_error("expected", f"expected {NAME_RULE}")
+    return composed(value)
 
 
-_NAME_SCHEMA = WithJsonSchema({"type": "string", "pattern": f"^{NAME_PATTERN}$"})
+_NAME_SCHEMA = WithJsonSchema({"type": "string", "pattern": NAME_PATTERN})
 
 
 def _read_module(value: object) -> object:

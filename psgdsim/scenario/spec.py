@@ -22,7 +22,7 @@ from weakref import WeakKeyDictionary
 from pydantic import AfterValidator, BaseModel, Field, GetCoreSchemaHandler, GetJsonSchemaHandler, Strict, create_model
 from pydantic_core import CoreSchema, InitErrorDetails, PydanticCustomError, ValidationError, core_schema
 
-from psgdsim.base.errors import PsgdsimError, correct_typo, name_hint
+from psgdsim.base.errors import PsgdsimError, correct_typo, format_value, name_hint
 from psgdsim.base.parts.registry import REQUIRED, PartParameter, PartRegistry, RegisteredPart
 from psgdsim.base.parts.settings import Label, Settings
 from psgdsim.base.user_code.own_objects import hashed_as
@@ -32,6 +32,7 @@ from psgdsim.base.xla.jit import enable_jit_cache
 from psgdsim.codecs.base import Codec
 from psgdsim.data.base import DataDemand, Dataset, DatasetPart, datasets, partitions
 from psgdsim.data.language.tokenizer_files import AUTO_TOKENIZER
+from psgdsim.scenario.names import NAME_RULE, composed, fill_in_name, is_site_name
 from psgdsim.scenario.parts.families import FAMILY_BY_NAME, FAMILY_BY_PRODUCT
 from psgdsim.scenario.parts.limits import refuse_beyond_float32, with_integer_limit
 from psgdsim.scenario.parts.local_code import pin_part_digest
@@ -46,7 +47,6 @@ SITES: Final = "sites"
 SITE_PLACEHOLDER: Final = "${site}"
 
 _PATH_KEY: Final = re.compile(r"(.*_)?(path|file|folder|dir|directory|tokenizer)s?")
-_SITE_NAME: Final = re.compile(r"\w([\w .-]{0,62}\w)?")
 
 CACHED_FAMILIES: Final = frozenset({"model", "optimizer", "schedule", "codec"})
 """The families whose built-in parts are pure functions of their parameters."""
@@ -199,15 +199,17 @@ def _with_site_name(value: Any, name: str) -> Any:
     if isinstance(value, list | tuple):
         return type(value)(_with_site_name(item, name) for item in value)
     if isinstance(value, str | os.PathLike) and SITE_PLACEHOLDER in str(value):
-        text = str(value).replace(SITE_PLACEHOLDER, name)
+        text = fill_in_name(str(value), SITE_PLACEHOLDER, name)
         return text if isinstance(value, str) else Path(text)
     return value
 
 
-def _check_site_names(names: tuple[str, ...]) -> tuple[str, ...]:
+def _read_site_names(written: tuple[str, ...]) -> tuple[str, ...]:
+    names = tuple(map(composed, written))
     for place, name in enumerate(names):
-        if not _SITE_NAME.fullmatch(name):
-            raise custom_error("rejected", f"expected names of letters, digits, _, - and inner spaces; got {name!r}")
+        if not is_site_name(name):
+            expected = f"expected names of {NAME_RULE}, without a first - or a last blank"
+            raise custom_error("rejected", f"{expected}; got {format_value(name)}")
         if name in names[:place]:
             raise custom_error("rejected", f"expected each name once; got {name!r} twice")
     return names
@@ -469,7 +471,7 @@ def _parameters_model(part: RegisteredPart) -> type[BaseModel]:
         fields[PARTITION] = (Annotated[PartSpec, SpecOf(partitions)], default_partition)
     if _has_sites_key(part):
         description = "the name of each worker's site, which keeps its own data; it replaces ${site} in the paths."
-        names = Annotated[tuple[Label, ...], Strict(strict=False), AfterValidator(_check_site_names)]
+        names = Annotated[tuple[Label, ...], Strict(strict=False), AfterValidator(_read_site_names)]
         fields[SITES] = (names, Field((), description=description))
     return create_model(part.name, __base__=Settings, **fields)
 

@@ -39,6 +39,7 @@ from psgdsim.real.worker.reconnect import CoordinatorLost, NotReconnected, recon
 from psgdsim.real.worker.site import WorkerSite
 from psgdsim.scenario.building.sites import SiteAccess
 from psgdsim.scenario.experiment import Experiment
+from psgdsim.scenario.names import composed
 
 CONNECT_TIMEOUT: Final = 1800.0
 """How long a worker waits for a coordinator that does not listen yet [s]."""
@@ -168,7 +169,7 @@ async def _run_session(
 
 def _own_site() -> str:
     """Return the name that the owner has given to this worker's site, if any."""
-    return os.environ.get(launch.SITE_VARIABLE, "")
+    return composed(os.environ.get(launch.SITE_VARIABLE, ""))
 
 
 def _make_hello(port: int, ticket: messages.Ticket | None) -> messages.Hello:

@@ -24,6 +24,7 @@ from psgdsim.base.errors import (
     format_error,
 )
 from psgdsim.base.output.log import logger
+from psgdsim.base.system import shell
 from psgdsim.base.system.user_cache import user_cache_folder
 from psgdsim.data.report import source_lines, source_warnings
 from psgdsim.data.sites.agreement import AnySummary, SiteFacts
@@ -183,4 +184,4 @@ def _divert_output(name: str) -> str:
             stream.flush()
             os.dup(number)  # a launcher may take the end of the output for the end of the process
         os.dup2(target, number)
-    return f"the output of `psgdsim check --site {name}`" if descriptor is None else str(path)
+    return f"the output of `psgdsim check --site {shell.quote(name)}`" if descriptor is None else str(path)

@@ -31,8 +31,8 @@ from psgdsim.runs.sweeps.run import sweep_session
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.cluster.hosts import HostsFile
 from psgdsim.scenario.cluster.placement import place_ranks, ranks_fit
-from psgdsim.scenario.fields import file_stem
 from psgdsim.scenario.keywords import explains_keywords
+from psgdsim.scenario.names import file_stem
 from psgdsim.scenario.non_defaults import non_default_settings
 from psgdsim.scenario.parts.local_code import pins_digests
 from psgdsim.scenario.reading.objects import DataOrSamples, SourceWithObjects

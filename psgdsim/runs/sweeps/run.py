@@ -61,7 +61,7 @@ from psgdsim.runs.sweeps.table import (
 from psgdsim.runs.sweeps.value_sharing import ValueSharingScheduler, group_by_values
 from psgdsim.runs.sweeps.workers import SweepWorker, run_all
 from psgdsim.scenario.cluster.hosts import HostsFile
-from psgdsim.scenario.fields import file_stem
+from psgdsim.scenario.names import file_stem
 from psgdsim.scenario.parts.local_code import pins_digests
 from psgdsim.scenario.reading.objects import DataOrSamples, SourceWithObjects
 from psgdsim.scenario.reading.overrides import Overrides
