@@ -18,7 +18,7 @@ from psgdsim.base.output.log import print_message as print_message  # noqa: PLC0
 from psgdsim.base.output.terminal import TextLayout, stream_layout
 from psgdsim.base.output.text_tables import StyledText
 from psgdsim.base.system import shell
-from psgdsim.base.system.streams import occupy_standard_streams, use_utf8_output
+from psgdsim.base.system.streams import escape_missing_characters, occupy_standard_streams, use_utf8_output
 from psgdsim.core.run_checkpoints import saved_steps
 
 if TYPE_CHECKING:
@@ -29,6 +29,7 @@ def prepare_streams() -> None:
     """Redirect a closed standard output or standard error to the null device, and set both streams' encoding."""
     occupy_standard_streams()
     use_utf8_output()
+    escape_missing_characters()
     sys.stdout = sys.stdout or _open_devnull()
     sys.stderr = sys.stderr or _open_devnull()
 

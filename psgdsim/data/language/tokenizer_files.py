@@ -82,12 +82,13 @@ def load_chat_tokenizer(name: str | None, plain: Any) -> tuple[Any, bool]:
     try:
         tokenizer = transformers.AutoTokenizer.from_pretrained(location, trust_remote_code=False)
         file = transformers.utils.cached_file(location, "config.json", _raise_exceptions_for_missing_entries=False)
+        file = file or next(folder.glob("adapter_config.json"), None)  # an adapter has no configuration of a model
         config = json.loads(Path(file).read_bytes()) if file else {}
     except Exception as error:  # the libraries have no common class for that
         raise ValueError(f"tokenizer: {name}: transformers cannot read it: {' '.join(str(error).split())}") from None
     if getattr(tokenizer.backend_tokenizer.model, "dropout", None):
         tokenizer.backend_tokenizer.model.dropout = None
-    return tokenizer, bool(config.get("is_encoder_decoder"))
+    return tokenizer, bool(config.get("is_encoder_decoder")) or config.get("task_type") == "SEQ_2_SEQ_LM"
 
 
 def _model_folder(name: str) -> Path:
