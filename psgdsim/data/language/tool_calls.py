@@ -35,6 +35,7 @@ def parse_calls(calls: Any) -> list[Tool]:
 
 
 def _parse_call(call: Any) -> Tool:
+    function: Any
     if _is_bare_function(call):
         function = dict(call)
         call = {"id": function.pop("id")} if "id" in function else {}
