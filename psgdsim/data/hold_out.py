@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import Literal, NamedTuple
 
-from psgdsim.base.errors import DatasetError
+from psgdsim.base.errors import DatasetError, SiteError
 from psgdsim.base.lazy import np
 from psgdsim.data.base import DataDemand
+from psgdsim.data.reading.published_splits import find_test_file
 from psgdsim.data.source import DataProvenance
 from psgdsim.data.splits import fixed_permutation
 
@@ -19,6 +21,21 @@ class HoldOut(NamedTuple):
     share: float
     unit: HoldOutUnit | None = None
     demand: DataDemand | None = None
+
+    def looks_beside(self, path: str, test_path: str | None) -> bool:
+        """Return whether a published test file beside `path` is to be tested with, if there is one.
+
+        Raises:
+            SiteError: a site has such a file. It reads only what the scenario names, which its owner may have pinned.
+        """
+        if test_path is not None or not self.share or self.unit is not None:
+            return False
+        if self.demand is not None and self.demand.is_site and (file := find_test_file(Path(path))):
+            raise SiteError(
+                f"data: {file.name} is beside {path}: name it as data.test_path, or write `data.hold_out: rows` to "
+                "test without it"
+            )
+        return True
 
     def split(
         self, order: np.ndarray, groups: np.ndarray | None, source: DataProvenance

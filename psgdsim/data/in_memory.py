@@ -15,7 +15,7 @@ from typing import Any, Final
 from psgdsim.base.errors import ScenarioError, explain_os_error, format_value, name_hint, value_errors_as
 from psgdsim.base.io.atomic import write_atomically
 from psgdsim.base.lazy import np
-from psgdsim.data.frames import as_arrow_file, is_frame
+from psgdsim.data.tabular.frames import as_arrow_file, is_frame
 
 FOLDER: Final = Path("runs", "data")
 

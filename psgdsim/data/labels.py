@@ -2,29 +2,18 @@
 
 from __future__ import annotations
 
-import unicodedata
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Final
 
 from psgdsim.base.errors import format_list, format_value
+from psgdsim.base.io.model_metadata import plain_spelling
 from psgdsim.base.lazy import np
 from psgdsim.base.tables.cells import as_texts
 from psgdsim.data.source import DataProvenance
 
 MIN_ALPHABET: Final = 10
 """With this many single letters in both cases, the words are the characters of an alphabet."""
-
-
-def plain_spelling(word: str) -> str:
-    """Return equal texts for words that differ in letter case, letter width, blanks or a final period.
-
-    Example:
-        >>> plain_spelling(" >50K."), plain_spelling("Not  Spam"), plain_spelling(".")
-        ('>50k', 'not spam', '.')
-    """
-    plain = " ".join(unicodedata.normalize("NFKC", word).casefold().split())
-    return plain.rstrip(".") or word
 
 
 def normalize_label(name: str) -> float | str:

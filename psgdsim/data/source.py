@@ -25,6 +25,7 @@ class DataProvenance:
         groups: the names of the groups, by number, if a column or the format gives each sample a group, such as a user.
         example: a sample of tokens as a text, with the learnt parts between « and ».
         warning_codes: the code of each warning, by warning text; kept apart, because caches store plain data.
+        has_byte_tokens: whether texts were turned into their bytes, for lack of a tokenizer.
         filled: column -> the number of cells that were missing, and have been filled in.
         class_counts: the training and the test samples of each class, if they were counted.
         derived: a key of the data -> the facts that were taken from the samples, because the scenario lacks that key,
@@ -44,6 +45,7 @@ class DataProvenance:
     groups: list[str] = field(default_factory=list)
     example: str = ""
     warning_codes: dict[str, str] = field(default_factory=dict)
+    has_byte_tokens: bool = False
     filled: dict[str, int] = field(default_factory=dict)
     class_counts: list[list[int]] = field(default_factory=list)
     derived: dict[str, tuple[str, str]] = field(default_factory=dict)

@@ -189,9 +189,9 @@ def _check_shared(classes: Mapping[str, set[str]]) -> None:
         linked.update(*map(apart.pop, sharing))
     for site, names in apart.items():
         raise SiteError(
-            f"data.sites: sites {first} and {site} share no class: they have {format_list(sorted(classes[first]))}, "
-            f"and {format_list(sorted(names))}; give the classes the same names, or list all in data.classes if they "
-            "do differ"
+            f"data.sites: sites {first} and {site} share no class, rare ones aside: they have "
+            f"{format_list(sorted(classes[first]))}, and {format_list(sorted(names))}; give the classes the same "
+            "names, or list all in data.classes if they do differ"
         )
 
 

@@ -117,6 +117,13 @@ class ModelContext(NamedTuple):
         return self.reader is not None and self.reader.redraw is None
 
 
+class PretrainedVocabulary(NamedTuple):
+    """A checkpoint's name or folder, and its number of tokens."""
+
+    checkpoint: str
+    size: int
+
+
 class UserLoss(NamedTuple):
     """A loss that the user's PyTorch code computes from whole batches.
 
@@ -292,6 +299,7 @@ class PreparedModelInfo:
         reads_state: whether PyTorch's training may read the state, which is then more than running means.
         origins: the initial values of large integer buffers, by the names of the state arrays that have their changes.
         gets_channels_first: whether the module gets images as `(samples, channels, height, width)`.
+        vocabulary: the tokens of a checkpoint of `transformers` in the model, if there is one for texts.
     """
 
     num_trained: int
@@ -318,6 +326,7 @@ class PreparedModelInfo:
     reads_state: bool = False
     origins: Mapping[str, Any] = field(default_factory=dict)
     gets_channels_first: bool = False
+    vocabulary: PretrainedVocabulary | None = None
 
 
 @dataclass(frozen=True, kw_only=True)

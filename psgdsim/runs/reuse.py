@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from pathlib import Path
+from typing import Any, Final
 
 from psgdsim._version import LAST_CORRECTION
 from psgdsim.base.errors import PsgdsimError, explain_os_error, format_list
 from psgdsim.base.output.log import logger
 from psgdsim.base.user_code.outside_inputs import OpenedFiles, file_digests
 from psgdsim.core import run_checkpoints
+from psgdsim.data import in_memory
 from psgdsim.runs import fork_guard
 from psgdsim.runs.probe import CodeProbe, has_user_code, probed_scenario, run_probe, store_probe, user_constants
 from psgdsim.runs.results import StoredRun, backup, load_run
@@ -25,6 +27,8 @@ from psgdsim.scenario import Scenario
 from psgdsim.scenario.file_digests import has_changed
 from psgdsim.scenario.non_defaults import non_default_settings
 from psgdsim.scenario.stored import resume_obstacle
+
+_KEYS_OF_SAVED_DATA: Final = ("path", "test_path", "header", "as_text", "as_passed")
 
 
 def finished_run(resolved: Scenario, folder: Path) -> StoredRun | None:
@@ -73,15 +77,24 @@ def outdated_run(resolved: Scenario, folder: Path) -> StoredRun | None:
 def _has_scenario_and_files(run: StoredRun, wanted: RunIdentity) -> bool:
     """Whether a run is the wanted one, apart from objects and local parts, which another release hashes differently."""
     if (stored := read_identity(run.folder)) is not None:
-        files = (name for name in wanted.inputs if not name.startswith((OBJECT_PREFIX, LOCAL_PART_PREFIX)))
+        own = OBJECT_PREFIX, LOCAL_PART_PREFIX, in_memory.FOLDER.as_posix()
+        files = (name for name in wanted.inputs if not name.startswith(own))
         if any(has_changed(stored.inputs, name, wanted.inputs[name]) for name in files):
             return False
-        if stored.settings == wanted.settings:
+        if _without_saved_data(stored.settings) == _without_saved_data(wanted.settings):
             return True
     try:
         return non_default_settings(run.scenario) == wanted.settings  # the defaults may have changed
     except PsgdsimError:
         return False
+
+
+def _without_saved_data(settings: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Return settings without the keys that read the argument `data=`, which each release saves in its own way."""
+    data = settings.get("data") or {}
+    if Path(data.get("path") or "").parent != in_memory.FOLDER:
+        return settings
+    return {**settings, "data": {key: value for key, value in data.items() if key not in _KEYS_OF_SAVED_DATA}}
 
 
 def move_outdated_aside(run: StoredRun) -> None:

@@ -69,5 +69,5 @@ def test_a_run_names_its_class_and_an_old_one_keeps_it(tiny, tmp_path):
     assert any(line.startswith("f1: the positive class is 'fraud', the rarer one") for line in said)
     assert run.summary["final"]["f1_mean"] != run.summary["final"]["other_mean"]
 
-    with pytest.raises(ScenarioError, match=r"positive: expected one of the classes fraud, normal; got 'Fraud'"):
-        psgdsim.run(tiny, overrides=["evaluate.metrics.1.positive=Fraud"], out=tmp_path / "wrong")
+    with pytest.raises(ScenarioError, match=r"positive: expected one of the classes fraud, normal; got 'theft'"):
+        psgdsim.run(tiny, overrides=["evaluate.metrics.1.positive=theft"], out=tmp_path / "wrong")

@@ -6,6 +6,7 @@ Runs and exports store the metadata, and a run that starts from a stored model r
 from __future__ import annotations
 
 import json
+import unicodedata
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -169,8 +170,19 @@ def match_classes(classes: Sequence[str], outputs: Sequence[str]) -> list[int]:
     return [indices[number] if number in indices else next(rest) for number in range(len(classes))]
 
 
+def plain_spelling(word: str) -> str:
+    """Return equal texts for words that differ in letter case, letter width, blanks or a final period.
+
+    Example:
+        >>> plain_spelling(" >50K."), plain_spelling("Not  Spam"), plain_spelling(".")
+        ('>50k', 'not spam', '.')
+    """
+    plain = " ".join(unicodedata.normalize("NFKC", word).casefold().split())
+    return plain.rstrip(".") or word
+
+
 def _normalize_label(name: str) -> str:
-    return " ".join(name.casefold().replace("_", " ").replace("-", " ").split())
+    return plain_spelling(name.replace("_", " ").replace("-", " ")).strip()
 
 
 def renamed_classes(old: Sequence[str], new: Sequence[str]) -> list[str]:

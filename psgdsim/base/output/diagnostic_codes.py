@@ -9,7 +9,6 @@ WARNING_CODES: Final = {
     "ambiguous-client": ("", "A number is both a rank and a client's name."),
     "changed-input": ("", "A file, plugin or object has changed since the run began, or cannot be compared."),
     "changed-machines": ("", "A run continues on other machines or devices."),
-    "chat-template": ("data", "The chat template drops or adds text."),
     "device-choice": ("", "A GPU is unused, or only one of PyTorch and jax uses it."),
     "different-input": ("", "A machine has other files than the coordinator."),
     "different-replicas": ("", "Ranks end with different parameters."),
@@ -90,5 +89,6 @@ STORED_CODES: Final = (
     *("idle-clients", "loss-convention", "momentum-twice", "rounded-period", "scored-worker", "state-not-averaged"),
     *("changed-schedule", "constant-compute", "long-links", "slow-broadcast", "unscaled-compute"),
     *("assumed-codec-time", "plain-sends"),
+    *("chat-template", "suspect-column", "suspect-data", "unread-files"),
 )
 """The codes that only stored runs have; their reports still show these warnings, unless they are silenced."""

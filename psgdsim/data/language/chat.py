@@ -10,7 +10,8 @@ from pydantic import Field
 from psgdsim.base.errors import DatasetError
 from psgdsim.base.lazy import np
 from psgdsim.base.parts.settings import ColumnName, DataPath
-from psgdsim.data.base import Dataset, DatasetPart, register_dataset
+from psgdsim.data.base import DataDemand, Dataset, DatasetPart, register_dataset
+from psgdsim.data.hold_out import HoldOut, HoldOutUnit
 from psgdsim.data.language.chat_reading import Request, TokenizedChats, read_chats
 from psgdsim.data.language.chat_rows import Columns
 from psgdsim.data.language.tokenizer_files import AUTO_TOKENIZER, named_tokenizer
@@ -39,6 +40,7 @@ def chat(
     text_to_text: bool | None = None,
     quoting: bool | None = None,
     stream: bool | None = None,
+    hold_out: HoldOutUnit | None = None,
 ) -> DatasetPart:
     """Read conversations, or prompts with completions, from any file or folder that `table` reads.
 
@@ -65,6 +67,7 @@ def chat(
             beside the tokenizer says so. Prompt and answer then have up to `length` tokens each.
         quoting: as in `table`.
         stream: whether to read samples only when a step needs them; null if the inputs would take more than 256 MiB.
+        hold_out: as in `table`.
     """
     tokenizer = named_tokenizer(tokenizer)
     if messages is not None and (prompt or completion):
@@ -76,12 +79,13 @@ def chat(
     request = Request(path, test_path, columns, tokenizer, length, template, text_to_text)
 
     @within_memory(f"data chat: {path}")
-    def load(_seed: int) -> Dataset:
+    def load(_seed: int, *, demand: DataDemand | None = None) -> Dataset:
+        split = HoldOut(test_share, hold_out, demand)
         try:
-            chats = read_chats(request)
+            chats = read_chats(request, looks_beside=split.looks_beside(path, test_path))
         except ValueError as error:
             raise DatasetError(f"data chat: {error}") from None
-        train, test = _split_train_test(chats, path, test_share)
+        train, test = _split_train_test(chats, path, split, has_groups=group is not None)
         data = _build_dataset(chats, train, test, stream=stream)
         num = int(chats.store.num_learnt[train].sum())
         source = chats.source
@@ -98,15 +102,18 @@ def chat(
     return DatasetPart(load)
 
 
-def _split_train_test(chats: TokenizedChats, path: str, test_share: float) -> tuple[np.ndarray, np.ndarray]:
+def _split_train_test(
+    chats: TokenizedChats, path: str, hold_out: HoldOut, *, has_groups: bool
+) -> tuple[np.ndarray, np.ndarray]:
     """Return the training samples and the test samples; the samples of a row stay together."""
     rows, test_files = chats.store.rows, chats.source.files.get("test")
     if test_files:
-        order, num_train = np.arange(len(rows)), chats.num_train
+        train, test = np.split(np.arange(len(rows)), [np.count_nonzero(rows < chats.num_train)])
     else:
-        rows = np.argsort(fixed_permutation(chats.num_train))[rows]
-        order, num_train = np.argsort(rows, kind="stable"), chats.num_train - round(test_share * chats.num_train)
-    train, test = np.split(order, [np.count_nonzero(rows < num_train)])
+        groups = np.zeros(chats.num_train, int)
+        groups[rows] = chats.store.groups
+        splits = hold_out.split(fixed_permutation(chats.num_train), groups if has_groups else None, chats.source)
+        train, test = (_samples_of(split, rows, chats.num_train) for split in splits)
     if not len(train) or (test_files and not len(test)):
         dropped = "".join(f"; {num:,} have {reason}" for reason, num in chats.source.dropped.items())
         name = test_files[0] if test_files and len(train) else path
@@ -123,6 +130,14 @@ def _build_dataset(chats: TokenizedChats, train: np.ndarray, test: np.ndarray, *
     )
     arrays = train_arrays[0], train_arrays[1], test_arrays[0], test_arrays[1]
     return Dataset(*arrays, chats.num_tokens, source=chats.source, has_masks=True, stop_tokens=tuple(chats.stops))
+
+
+def _samples_of(chosen: np.ndarray, rows: np.ndarray, num_rows: int) -> np.ndarray:
+    """Return the samples of the chosen rows in their order, given the row of each sample."""
+    places = np.full(num_rows, -1)
+    places[chosen] = np.arange(len(chosen))
+    samples = np.flatnonzero(places[rows] >= 0)
+    return samples[np.argsort(places[rows[samples]], kind="stable")]
 
 
 def _with_group_ids(data: Dataset, chats: TokenizedChats, train: np.ndarray, test: np.ndarray) -> Dataset:

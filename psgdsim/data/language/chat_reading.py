@@ -59,14 +59,14 @@ class TokenizedChats(NamedTuple):
     stops: list[int]
 
 
-def read_chats(request: Request) -> TokenizedChats:
-    """Return the samples that a scenario asks for.
+def read_chats(request: Request, *, looks_beside: bool) -> TokenizedChats:
+    """Return the samples that a scenario asks for; `looks_beside` is as in `find_tables`.
 
     Raises:
         ValueError: the files or the tokenizer cannot be read.
     """
     source = DataProvenance()
-    splits = find_tables(request.path, request.test_path, source)
+    splits = find_tables(request.path, request.test_path, source, looks_beside=looks_beside)
     files = splits.train, splits.choose_test_files(source)
     entry = _cache_entry(request, files, source)
     if entry is not None and (cached := cache.load(entry)) is not None:

@@ -91,6 +91,7 @@ class Vocabulary:
 
     def __init__(self, name: str | None, source: DataProvenance) -> None:
         self._name, self._source = name, source
+        source.has_byte_tokens = name is None
         self.tokenizer: Any = None if name is None else load_tokenizer(name, source)
         tokens = range(NUM_BYTES) if self.tokenizer is None else self.tokenizer.get_vocab().values()
         self.size: int = 1 + max(tokens, default=0)

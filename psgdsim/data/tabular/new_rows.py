@@ -10,8 +10,8 @@ from psgdsim.base.errors import PsgdsimError, format_value, name_hint, value_err
 from psgdsim.base.lazy import np
 from psgdsim.base.tables import arrow
 from psgdsim.base.tables.cells import TableChunk, as_texts
-from psgdsim.data.frames import as_arrow_table
 from psgdsim.data.labels import places_among
+from psgdsim.data.tabular.frames import as_arrow_table
 from psgdsim.data.tabular.store import ColumnEncoder
 from psgdsim.data.tabular.summary import ColumnSummary
 from psgdsim.data.tabular.titles import KnownNames

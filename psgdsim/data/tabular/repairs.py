@@ -24,9 +24,9 @@ _IDENTIFIER_TITLE: Final = re.compile(
     r"|(row|serial|record|case)[ _.]*(id|index|num|number))|.*[a-z](Id|ID)"
 )
 _MEASURED_TITLE: Final = re.compile(
-    rf"{TIME_NAMES.pattern}|x|(second|minute|hour|day|week|month|quarter|step|period)s?", re.IGNORECASE
+    rf"{TIME_NAMES.pattern}|[a-hj-mo-z]_?\d*|(second|minute|hour|day|week|month|quarter|step|period)s?", re.IGNORECASE
 )
-"""Quantities that may rise by 1 from row to row."""
+"""Quantities that may rise by 1 from row to row, and variables such as `x1`; `i` and `n` count."""
 
 
 def merge_spellings(

@@ -4,12 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
-from pathlib import Path
 from typing import Annotated, Any, Literal
 
 from pydantic import Field
 
-from psgdsim.base.errors import SiteError
 from psgdsim.base.parts.aliases import also_called
 from psgdsim.base.parts.settings import ColumnName, DataPath, Label, Scale
 from psgdsim.data.base import DataDemand, DatasetPart, register_dataset
@@ -18,7 +16,6 @@ from psgdsim.data.labels import check_distinct
 from psgdsim.data.language.tokenizer_files import AUTO_TOKENIZER, named_tokenizer
 from psgdsim.data.memory import within_memory
 from psgdsim.data.passed_arrays import load_passed
-from psgdsim.data.reading.published_splits import find_test_file
 from psgdsim.data.summaries import dataset_or_reader
 from psgdsim.data.tabular.encoding import TableOptions, TableReader
 from psgdsim.data.tabular.reading import Request
@@ -118,7 +115,6 @@ def table(
         raise ValueError("hold_out: expected none with test_path, which has the test samples")
     table_keys = (*request.named_columns, *leave_out, *classes, window, scale_target, standardize, test_path)
     are_plain_arrays = as_passed and not any(table_keys)
-    looks_beside = looks_for_test_file(test_path, test_share, hold_out)
 
     @within_memory(f"data table: {request.path}")
     def load(_seed: int, *, demand: DataDemand | None = None) -> Any:
@@ -126,31 +122,15 @@ def table(
         if are_plain_arrays and demand is not None and demand.takes_arrays:
             return load_passed(path, split, demand, predict, in_order=in_order, stream=stream)
         is_site = demand is not None and demand.is_site
-        if is_site and looks_beside:
-            _refuse_test_file(path)
         wanted = predict or _predicted_by_model(demand, has_classes=has_classes, is_scaled=bool(scale_target))
         tokens = (tokenizer, length) if text is not None else None
         options = TableOptions(
             wanted, split, is_series, window, sort_by, scale_target, standardize is not False, stream, tokens
         )
-        asked = replace(request, has_numbers=wanted == "number", looks_beside=looks_beside)
+        asked = replace(request, has_numbers=wanted == "number", looks_beside=split.looks_beside(path, test_path))
         return dataset_or_reader(TableReader(asked, options, is_site=is_site), demand)
 
     return DatasetPart(load)
-
-
-def looks_for_test_file(test_path: str | None, test_share: float, hold_out: str | None) -> bool:
-    """Whether these keys of a table let it test with a file beside its `path`."""
-    return test_path is None and test_share > 0 and hold_out is None
-
-
-def _refuse_test_file(path: str) -> None:
-    """A site reads only the files that the scenario names, which its owner may have pinned."""
-    if (file := find_test_file(Path(path))) is not None:
-        raise SiteError(
-            f"data: {file.name} is beside {path}: name it as data.test_path, or write `data.hold_out: rows` to test "
-            "without it"
-        )
 
 
 def _predicted_by_model(demand: DataDemand | None, *, has_classes: bool, is_scaled: bool) -> str | None:

@@ -21,7 +21,7 @@ from psgdsim.base.system.platforms import IS_LINUX
 from psgdsim.base.system.processes import allow_loader_processes
 from psgdsim.base.types import Params
 from psgdsim.base.xla import plugins
-from psgdsim.models.base import Facts, Model, ModelContext, PreparedModelInfo, Setup, StateMode
+from psgdsim.models.base import Facts, Model, ModelContext, PreparedModelInfo, PretrainedVocabulary, Setup, StateMode
 from psgdsim.models.host import HostExecutor, is_only_checking
 from psgdsim.models.modules import Predict, loss_and_accuracy
 from psgdsim.models.pytorch import calls, cpu_redirect, devices, losses, trial_passes
@@ -295,7 +295,18 @@ def _prepared_info(network: TorchNetwork, host: HostExecutor) -> PreparedModelIn
         origins={name: to_numpy(origin) for name, origin in network.origins.items()},
         formats_with_units=network.formats_with_units,
         optional_parameters=optional_parameters,
+        vocabulary=_pretrained_vocabulary(network.module),
     )
+
+
+def _pretrained_vocabulary(module: Any) -> PretrainedVocabulary | None:
+    """Return the vocabulary of the first part of a module that `from_pretrained` has loaded."""
+    for part in module.modules():
+        config: Any = getattr(part, "config", None)
+        is_loaded = hasattr(config, "get_text_config") and config.name_or_path
+        if is_loaded and (size := getattr(config.get_text_config(), "vocab_size", 0)):
+            return PretrainedVocabulary(config.name_or_path, size)
+    return None
 
 
 def _device_line(network: TorchNetwork, host: HostExecutor) -> str:

@@ -11,17 +11,18 @@ from pathlib import Path
 from typing import Any
 
 from psgdsim.base.io.files import read_json_object
-from psgdsim.base.io.model_metadata import METADATA_FILE
-from psgdsim.data.labels import plain_spelling
+from psgdsim.base.io.model_metadata import METADATA_FILE, plain_spelling
 
 
 def with_former_reading(keys: Mapping[str, Any], folder: Path) -> dict[str, Any]:
     """Return the section `data` of a run's scenario; that of a run which has today's keys is unchanged."""
-    if keys.get("kind") not in ("table", "images") or "hold_out" in keys or "test_share" not in keys:
+    if keys.get("kind") not in ("table", "images", "chat") or "hold_out" in keys or "test_share" not in keys:
         return dict(keys)
     described = read_json_object(folder / "summary.json").get("data") or {}
     meaning = read_json_object(folder / METADATA_FILE)
     upgraded = {**keys, "hold_out": "rows"}
+    if keys["kind"] == "chat":
+        return upgraded
     classes = meaning.get("classes") or described.get("classes", {}).get("names", [])
     if _has_confusable(classes) and not keys.get("classes"):
         upgraded["classes"] = classes

@@ -4,20 +4,18 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import replace
-from pathlib import Path
 from typing import Literal
 
 from psgdsim.base.errors import ScenarioError
 from psgdsim.data.base import DataDemand, Dataset
 from psgdsim.data.blocks.stream_order import StreamDataset
-from psgdsim.data.language.tokenizer_files import AUTO_TOKENIZER, TOKENIZER_FILE
 from psgdsim.models import hub, layers
 from psgdsim.models.base import Model
-from psgdsim.models.weights import HUB_PREFIX
 from psgdsim.scenario.building.earlier_run import is_pretrained
+from psgdsim.scenario.building.tokenizer import model_tokenizer, needs_model_tokenizer
 from psgdsim.scenario.fields import Interval
 from psgdsim.scenario.schema import Scenario
-from psgdsim.scenario.spec import DataSpec, PartSpec
+from psgdsim.scenario.spec import DataSpec
 
 
 def data_demand(scenario: Scenario, site: int | None = None) -> DataDemand:
@@ -57,8 +55,8 @@ def predicted_kind(model: Model) -> Literal["classes", "numbers", "own"] | None:
 def data_spec(scenario: Scenario) -> DataSpec:
     """Return the data spec with the model's tokenizer for `auto`; that of a pinned model gets the model's revision."""
     data = scenario.data
-    if needs_model_tokenizer(data) and (own := _model_tokenizer(scenario.model)) is not None:
-        data = replace(data, parameters={**data.parameters, "tokenizer": own})
+    if needs_model_tokenizer(data):
+        data = replace(data, parameters={**data.parameters, "tokenizer": model_tokenizer(scenario.model)})
     name = scenario.model.parameters.get("name")
     revision = scenario.model.parameters.get("revision")
     if not is_pretrained(scenario.model) or revision is None or data.parameters.get("tokenizer") != name:
@@ -69,34 +67,6 @@ def data_spec(scenario: Scenario) -> DataSpec:
         )
     except ValueError as error:
         raise ScenarioError(f"scenario {scenario.name!r}: model {scenario.model.kind!r}: {error}") from None
-
-
-def needs_model_tokenizer(data: DataSpec) -> bool:
-    """Return whether data has texts, and leaves the choice of their tokenizer to the model."""
-    has_texts = data.parameters.get("text", "") is not None  # a table has none unless it names their column
-    return has_texts and data.parameters.get("tokenizer") == AUTO_TOKENIZER
-
-
-def _model_tokenizer(model: PartSpec) -> str | None:
-    """Return the name on the hub or the folder from which a model's weights come, if a tokenizer is there too."""
-    weights = str(model.parameters.get("weights") or "")
-    if not is_pretrained(model):
-        if weights.startswith(HUB_PREFIX):
-            return weights.removeprefix(HUB_PREFIX)
-        return weights if weights and _tokenizer_files(Path(weights)) else None
-    name = model.parameters["name"]
-    return name if not Path(name).is_dir() or _tokenizer_files(Path(name)) else None
-
-
-def model_tokenizer_files(scenario: Scenario) -> list[Path]:
-    """Return the files of the tokenizer that the data takes from a model's folder."""
-    name = _model_tokenizer(scenario.model) if needs_model_tokenizer(scenario.data) else None
-    return [] if name is None else _tokenizer_files(Path(name))
-
-
-def _tokenizer_files(folder: Path) -> list[Path]:
-    names = TOKENIZER_FILE, "tokenizer_config.json", "vocab.json", "vocab.txt"
-    return [folder / name for name in names if (folder / name).is_file()]
 
 
 def check_streams(scenario: Scenario, dataset: Dataset) -> None:

@@ -6,7 +6,6 @@ from collections.abc import Iterator
 from typing import Final
 
 from psgdsim.base.errors import ScenarioError, format_list
-from psgdsim.base.io.files import read_json_object
 from psgdsim.base.lazy import jax, np
 from psgdsim.base.user_code.content_hash import factory_digest
 from psgdsim.base.user_code.functions import code_names
@@ -14,18 +13,14 @@ from psgdsim.core.task import Task
 from psgdsim.data.base import Dataset
 from psgdsim.data.blocks.stream_order import StreamDataset
 from psgdsim.data.targets import class_problems
-from psgdsim.models import hub
 from psgdsim.models.base import split_state
-from psgdsim.scenario.building.earlier_run import is_pretrained
-from psgdsim.scenario.building.streams import needs_model_tokenizer, predicted_kind
+from psgdsim.scenario.building.streams import predicted_kind
+from psgdsim.scenario.building.tokenizer import missing_tokenizer
 from psgdsim.scenario.schema import Scenario
 from psgdsim.strategies.base import Strategy
 
 MAX_OVERCOUNT: Final = 0.05
 """The share by which short micro-batches may inflate the count of samples."""
-
-MAX_BYTE_VOCABULARY: Final = 512
-"""A model with at most this many tokens may have been made for bytes."""
 
 NEGLIGIBLE: Final = 1e-3
 """The ratio of two gradients below which the smaller is only rounding."""
@@ -40,7 +35,7 @@ def check_training(scenario: Scenario, strategy: Strategy, task: Task) -> None:
 def _problems(scenario: Scenario, strategy: Strategy, task: Task) -> Iterator[str]:
     yield from (f"model: {reason}" for reason in task.model.setup.refusals)
     yield from (f"data: {reason}" for reason in data_problems(scenario, task.dataset))
-    yield from _missing_tokenizer(scenario, task)
+    yield from missing_tokenizer(scenario, task)
     yield from _clients_without_a_batch(scenario, strategy, task)
     yield from _short_micro_batches(task)
     yield from _streams_of_unknown_sizes(strategy, task)
@@ -56,18 +51,6 @@ def data_problems(scenario: Scenario, dataset: Dataset) -> Iterator[str]:
         yield from dataset.source.refusals
     if not scenario.data.parameters.get("classes"):
         yield from class_problems(dataset, has_own_loss=predicted_kind(scenario.model.build()) == "own")
-
-
-def _missing_tokenizer(scenario: Scenario, task: Task) -> Iterator[str]:
-    if not (needs_model_tokenizer(scenario.data) and is_pretrained(scenario.model)) or task.dataset.tokenizer:
-        return
-    name = scenario.model.parameters["name"]
-    size = read_json_object(hub.model_folder(name) / hub.CONFIG).get("vocab_size", 0)
-    if size > MAX_BYTE_VOCABULARY:
-        yield (
-            f"data.tokenizer: {name} has {size:,} tokens, but no tokenizer: expected the one that it was trained with, "
-            "as in `data.tokenizer: OWNER/MODEL`, or `data.tokenizer: null` for bytes"
-        )
 
 
 def _clients_without_a_batch(scenario: Scenario, strategy: Strategy, task: Task) -> Iterator[str]:

@@ -6,10 +6,10 @@ from pathlib import Path
 from typing import Final
 
 from psgdsim.base.user_code.sources import is_users, module_path, source_files, top_level_name
+from psgdsim.data.hold_out import HoldOut
 from psgdsim.data.reading.published_splits import find_test_file
-from psgdsim.data.tabular.table import looks_for_test_file
 from psgdsim.scenario.building.model import model_files
-from psgdsim.scenario.building.streams import model_tokenizer_files
+from psgdsim.scenario.building.tokenizer import model_tokenizer_files
 from psgdsim.scenario.file_digests import FilesByName, find_files, name_input_files
 from psgdsim.scenario.reading import script_files
 from psgdsim.scenario.reading.user_parts import all_part_specs, unlisted_modules
@@ -46,9 +46,11 @@ def data_files(scenario: Scenario, *, has_sites: bool = True) -> dict[str, Files
 
 
 def _test_file_beside(data: DataSpec) -> list[str]:
-    """Return the file that a table tests with although the scenario does not name it, if there is one."""
+    """Return the file that the data tests with although the scenario does not name it, if there is one."""
     keys = data.parameters
-    if data.kind != "table" or not looks_for_test_file(keys["test_path"], keys["test_share"], keys["hold_out"]):
+    if data.kind not in ("table", "chat"):
+        return []
+    if not HoldOut(keys["test_share"], keys["hold_out"]).looks_beside(keys["path"], keys["test_path"]):
         return []
     file = find_test_file(Path(keys["path"]))
     return [] if file is None else [file.as_posix()]

@@ -169,10 +169,10 @@ def test_truth_values_are_the_same_in_any_spelling(tmp_path, keys):
     assert trained(["FALSE", "TRUE"], ["0", "1"], ["false", "true"]) == trained(*[["False", "True"]] * 3)
 
 
-def test_sites_without_a_common_category_cause_a_warning(tmp_path):
+def test_sites_without_a_common_category_are_refused(tmp_path):
     edit_site(tmp_path, "dream", lambda row: row | {"sex": row["sex"].replace("NA", "male")[0].upper()})
-    warning = "two sites have no word in common in the column 'sex'"
-    assert any(warning in line for line in psgdsim.run(scenario()).summary["remarks"])
+    with pytest.raises(PsgdsimError, match="two sites have no word in common in the column 'sex'"):
+        psgdsim.run(scenario())
 
 
 def saved_bytes(folder):
@@ -199,7 +199,7 @@ def test_a_rare_category_stays_at_its_site_and_counts_as_missing(command):
     assert (code, [line.split(",")[0] for line in said.splitlines() if MARKER in line]) == (0, ["stays at the site"])
     run = psgdsim.run("s.yaml", out="run")
     assert run.summary["params_sha256"] == expected
-    assert any("'sex' has 1 word that fewer than 10 samples share" in line for line in run.summary["remarks"])
+    assert "'sex' has 1 word that fewer than 10 samples share" in " ".join(said.split())
     assert MARKER.encode() not in saved_bytes("run")
 
 
@@ -241,7 +241,7 @@ def test_the_rows_of_one_patient_do_not_make_a_word_frequent():
         edit_site(Path(), site, lambda row: row | {"who": row["bill_length_mm"]})
     give_cells("dream", "sex", [MARKER] * 50)
     give_cells("dream", "who", ["Jane"] * 50)
-    assert agreed(group="who").columns[-1].words == ("female", "male")
+    assert agreed(group="who", classes=list(SPECIES)).columns[-1].words == ("female", "male")
 
 
 def test_a_site_of_one_patient_sends_none_of_her_values(command):
@@ -508,7 +508,7 @@ def test_a_site_scores_its_personal_model_on_its_own_test_samples():
 def test_resume_notices_a_changed_cell_of_a_table_that_ones_own_code_opens():
     @psgdsim.register_dataset("tables_by_name")
     def tables_by_name(name: str):
-        return psgdsim.data.table(f"{name.removeprefix('at ')}/train.csv", target="species")
+        return psgdsim.data.table(f"{name.removeprefix('at ')}/train.csv", target="species", hold_out="rows")
 
     data = {"kind": "tables_by_name", "name": "at ${site}", "sites": SITES}
     psgdsim.run(scenario(data=data, checkpoint={"every": "2 steps"}), out="run")

@@ -102,7 +102,8 @@ def test_a_table_gives_the_model_nothing_without_noise(tmp_path, keys, words):
 
 @pytest.mark.parametrize(("world_size", "unit"), [(3, "group"), (2, "client")])
 def test_a_simulation_names_its_unit_and_is_not_exported_as_private(tmp_path, world_size, unit):
-    run = psgdsim.run(private_study(write_patients(tmp_path / "rows.csv"), world_size=world_size), out=tmp_path / "run")
+    data = write_patients(tmp_path / "rows.csv") | {"hold_out": "rows"}
+    run = psgdsim.run(private_study(data, world_size=world_size), out=tmp_path / "run")
     assert f"per {unit} at delta" in str(run)
     assert "this run's is seeded" in " ".join(str(run).split())
     said = []

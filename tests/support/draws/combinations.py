@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import random
 from collections.abc import Callable, Iterable, Iterator
+from pathlib import Path
 from typing import Any
 
 from builders.site_files import ISLANDS, NUMBERS, SEXES, SITES, SPECIES
@@ -19,6 +20,8 @@ Settings = dict[str, Any]
 """Values by dotted key; None removes a key."""
 
 LARGE = {"parameters": 100_003, "layers": 3, "width": 32}
+UNTIDY_TABLE = Path(__file__).with_name("untidy.csv")
+
 MANY_WORKERS = 66
 """Beyond 64 ranks the default trace changes, and rings are computed as a whole."""
 
@@ -384,6 +387,12 @@ class Draw:
         data |= written if self._happens(0.3) or is_private else {}
         return self._grow([{"data": data}, {"data": data, "model": {"kind": "mlp", "hidden": [4]}}])
 
+    def _add_untidy_table(self) -> None:
+        """Read a table with row numbers, patients, unsorted dates and several spellings of its words."""
+        data = {"kind": "table", "path": str(UNTIDY_TABLE), "group": "PATIENT"}
+        data |= self._random.choice([{}, {"hold_out": "rows"}, {"in_order": True}, {"partition": "by_group"}])
+        self._grow([{"data": data}, {"data": data, "model": {"kind": "mlp", "hidden": [4]}}])
+
     def whole(self) -> dict[str, Any]:
         """Take each step with its probability, and return the scenario."""
         self._add_basics()
@@ -421,6 +430,8 @@ class Draw:
             self._add_large_job()
         if self._happens(0.15):
             self.add_sites()
+        elif self._happens(0.1):
+            self._add_untidy_table()
         return self.scenario
 
 

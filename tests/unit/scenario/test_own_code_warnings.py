@@ -1,4 +1,4 @@
-"""Warnings about users' codecs, strategies, tables and checkpoints; each has a case that stays silent."""
+"""Checks of users' codecs and strategies; each has a case that passes."""
 
 from __future__ import annotations
 
@@ -10,15 +10,9 @@ from builders.scenarios import small_scenario
 from psgdsim.base.errors import ScenarioError
 from psgdsim.codecs import Codec, register_codec
 from psgdsim.scenario import from_dict
-from psgdsim.scenario.experiment import build
 from psgdsim.scenario.fitting.parts import check_fit
-from psgdsim.scenario.warnings.rules import warnings_before
 from psgdsim.strategies import Strategy, register_strategy
 from psgdsim.testing import check_strategy
-
-
-def said(**changes):
-    return " ".join(warnings_before(build(from_dict(small_scenario(**changes)))))
 
 
 @register_codec("warned_wrapper")
@@ -44,14 +38,6 @@ def test_a_wrapper_that_drops_the_packing_of_its_inner_codec_is_refused():
 def test_a_wrapper_inherits_which_arrays_its_inner_codec_needs():
     codec = wrapped("power_sgd").codec.build()
     assert (codec.is_structured, codec.is_oriented) == (True, True)
-
-
-@pytest.mark.parametrize("in_order", [False, True])
-def test_contiguous_blocks_of_a_shuffled_table_get_a_warning(in_order, tmp_path):
-    (tmp_path / "t.csv").write_text("x,y\n" + "".join(f"{i * i % 7 / 2},{i % 2}\n" for i in range(40)))
-    data = {"kind": "table", "path": str(tmp_path / "t.csv"), "target": "y", "in_order": in_order}
-    assert ("set data.in_order: true" in said(data=data | {"partition": {"kind": "contiguous"}})) != in_order
-    assert "in_order" not in said(data=data)
 
 
 @register_strategy("warned_codec_state")
