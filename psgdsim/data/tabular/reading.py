@@ -14,8 +14,7 @@ from typing import Any, Final, NamedTuple
 
 from psgdsim.base.errors import DatasetError, SiteError, format_value
 from psgdsim.base.lazy import np
-from psgdsim.base.system.limits import address_limit
-from psgdsim.base.tables import bulk, libsvm
+from psgdsim.base.tables import libsvm
 from psgdsim.base.tables.cells import MISSING_TEXT, TableChunk, TableReadOptions, as_texts
 from psgdsim.base.tables.formats import detect_format
 from psgdsim.base.tables.reading import check_column, read_chunks
@@ -109,19 +108,12 @@ def read_table(request: Request) -> EncodedTable:
         entry = _cache_entry(request)
         if entry is not None and (cached := table_cache.load(entry)) is not None:
             return _restore_table(request.path, *cached)._replace(cache_entry=entry)
-        table = _parse_table(request)
+        table = _TableReader(request).read()
     except ValueError as error:
         raise DatasetError(f"data table: {error}") from None
     if entry is not None:
         table_cache.save(entry, table.matrix, _table_metadata(table))
     return table._replace(cache_entry=entry)
-
-
-def _parse_table(request: Request) -> EncodedTable:
-    if address_limit() is None:  # pyarrow's threads reserve much address space
-        with contextlib.suppress(bulk.IrregularTable, ValueError):  # the readers in Python have the better messages
-            return _TableReader(request, is_bulk=True).read()
-    return _TableReader(request, is_bulk=False).read()
 
 
 def _cache_entry(request: Request) -> Path | None:
@@ -160,12 +152,12 @@ def _restore_table(path: str, matrix: np.ndarray, metadata: dict[str, Any]) -> E
 
 
 class _TableReader:
-    def __init__(self, request: Request, *, is_bulk: bool) -> None:
+    def __init__(self, request: Request) -> None:
         self.request, self.source = request, DataProvenance()
         self.splits = find_tables(request.path, request.test_path, self.source)
         self.options = TableReadOptions(
             header=request.header,
-            is_numeric=self._is_numeric if is_bulk else None,
+            is_numeric=self._is_numeric,
             quoting=request.quoting,
             text=request.text,
         )
