@@ -8,7 +8,6 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from psgdsim.base.errors import format_value
-from psgdsim.base.io.files import decode
 from psgdsim.base.tables.schema import ColumnSpec, parse_table
 from psgdsim.base.units import TIME
 from psgdsim.topologies.names import validate_name
@@ -43,21 +42,17 @@ _NUM_HEAD_LINES: Final = 50
 _MAX_ATTRIBUTE_CHARS: Final = 10_000
 
 
-def read_edge_list(source: str, data: bytes, defaults: LinkDefaults) -> ParsedNetwork:
+def read_edge_list(source: str, text: str, defaults: LinkDefaults) -> ParsedNetwork:
     """Return the network in an edge list.
 
     Args:
         source: the file's name, which prefixes error messages.
-        data: the content of the file.
+        text: the content of the file.
         defaults: the values for attributes that a link omits.
 
     Raises:
         ValueError: the edge list is invalid; the message names the line.
     """
-    try:
-        text = decode(data)
-    except ValueError as error:
-        raise ValueError(f"{source}:{error}") from None
     is_from_networkx = any(map(_split_networkx_line, text.splitlines()[:_NUM_HEAD_LINES]))
     rows = _parse_networkx_rows(source, text) if is_from_networkx else _parse_table_rows(source, text)
     links = [

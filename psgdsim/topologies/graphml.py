@@ -2,16 +2,12 @@
 
 from __future__ import annotations
 
-import codecs
 import functools
-import re
 import warnings
 from collections.abc import Iterator
-from io import BytesIO
 from typing import Any, Final
 
 from psgdsim.base.errors import format_value
-from psgdsim.base.io.files import decode
 from psgdsim.topologies.cables import LinkRow
 from psgdsim.topologies.graphml_outline import GraphmlEdges, scan_graphml
 from psgdsim.topologies.names import validate_name
@@ -26,23 +22,20 @@ from psgdsim.topologies.written import (
 
 _NODE_PARSERS: Final = {"role": functools.partial(parse_choice, valid=("host", "switch"))}
 
-_ENCODING_DECLARATION: Final = re.compile(r"^(\s*<\?xml[^>]*?)\s+encoding=(\"[^\"]*\"|'[^']*')")
 
-
-def read_graphml(source: str, data: bytes, defaults: LinkDefaults) -> ParsedNetwork:
+def read_graphml(source: str, text: str, defaults: LinkDefaults) -> ParsedNetwork:
     """Return the network in a GraphML document.
 
     Args:
         source: the document's location, which prefixes error messages.
-        data: the content of the file.
+        text: the content of the file.
         defaults: the values for attributes that a link omits.
 
     Raises:
         ValueError: the document is invalid; the message names the line.
     """
-    data = _utf16_to_utf8(data)
-    nodes, edges = scan_graphml(source, data)
-    graph = _parse_multigraph(source, data)
+    nodes, edges = scan_graphml(source, text)
+    graph = _parse_multigraph(source, text)
     node_defaults = parse_attributes(source, graph.graph["node_default"], _NODE_PARSERS)
     named_nodes = []
     for line, node in nodes:
@@ -50,16 +43,6 @@ def read_graphml(source: str, data: bytes, defaults: LinkDefaults) -> ParsedNetw
         attributes = node_defaults | parse_attributes(f"{source}:{line}: {name}", graph.nodes[node], _NODE_PARSERS)
         named_nodes.append((name, attributes.get("role") == "switch"))
     return ParsedNetwork(named_nodes, list(_link_rows(source, edges, graph, defaults)))
-
-
-def _utf16_to_utf8(data: bytes) -> bytes:
-    """Convert a document with a UTF-16 byte-order mark to UTF-8; editors often leave the declared encoding stale."""
-    if not data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
-        return data
-    try:
-        return _ENCODING_DECLARATION.sub(r"\1", decode(data)).encode()
-    except ValueError:
-        return data
 
 
 def _link_rows(source: str, edges: GraphmlEdges, graph: Any, defaults: LinkDefaults) -> Iterator[LinkRow]:
@@ -84,13 +67,13 @@ def _validate_node_name(source: str, line: int, text: str) -> str:
         raise ValueError(f"{source}:{line}: {error}") from None
 
 
-def _parse_multigraph(source: str, data: bytes) -> Any:
+def _parse_multigraph(source: str, text: str) -> Any:
     """Parse a document that `scan_graphml` has validated into a multigraph."""
     import networkx as nx
 
     try:
         with warnings.catch_warnings(action="ignore"):  # networkx warns of features that it skips, such as ports
-            return nx.read_graphml(BytesIO(data), force_multigraph=True)
+            return nx.parse_graphml(text, force_multigraph=True)
     # networkx converts numbers and looks up type names without validating them first.
     except (nx.NetworkXError, LookupError, ValueError, TypeError, AttributeError) as error:
         raise ValueError(f"{source}: not valid GraphML: {format_value(str(error))}") from None

@@ -1,4 +1,7 @@
-"""A first pass over a GraphML document, which checks that parsing is safe and records line numbers."""
+"""A first pass over a GraphML document, which checks that parsing is safe and records line numbers.
+
+It also finds what networkx accepts in silence: a node twice, a link to no node, a lost parallel link, a second graph.
+"""
 
 from __future__ import annotations
 
@@ -10,9 +13,6 @@ from psgdsim.base.errors import format_value
 from psgdsim.topologies.wiring import check_count
 
 MAX_DEPTH: Final = 32
-
-_ENCODINGS: Final = ("utf-8", "utf-16", "us-ascii", "iso-8859-1")
-"""The encodings that the parser supports natively."""
 
 _GRAPH_DEPTH: Final = 2
 """The nesting depth of the `graph` element; `graphml` has depth 1."""
@@ -34,7 +34,7 @@ GraphmlEdges = list[GraphmlEdge]
 """The edges in file order."""
 
 
-def scan_graphml(source: str, data: bytes) -> tuple[GraphmlNodes, GraphmlEdges]:
+def scan_graphml(source: str, text: str) -> tuple[GraphmlNodes, GraphmlEdges]:
     """Return the nodes and edges of a GraphML document without attributes; `source` prefixes errors.
 
     Raises:
@@ -43,7 +43,7 @@ def scan_graphml(source: str, data: bytes) -> tuple[GraphmlNodes, GraphmlEdges]:
     """
     scanner = _GraphmlScanner(source)
     try:
-        scanner.parser.Parse(data, True)
+        scanner.parser.Parse(text, True)
     except expat.ExpatError as error:
         reason = expat.errors.messages.get(error.code, "not well-formed")
         raise ValueError(f"{source}:{error.lineno}: expected XML: {reason}") from None
@@ -62,19 +62,12 @@ class _GraphmlScanner:
         self._source, self._depth, self._namespace = source, 0, ""
         self._is_in_graph = self._is_directed = False
         self.parser = expat.ParserCreate(namespace_separator=" ")
-        self.parser.XmlDeclHandler = self._check_encoding
         self.parser.StartDoctypeDeclHandler = self._refuse_doctype
         self.parser.StartElementHandler = self._start_element
         self.parser.EndElementHandler = self._end_element
 
     def _located_error(self, message: str) -> ValueError:
         return ValueError(f"{self._source}:{self.parser.CurrentLineNumber}: {message}")
-
-    def _check_encoding(self, _version: str, encoding: str | None, _is_standalone: int) -> None:
-        if encoding is not None and encoding.lower() not in _ENCODINGS:
-            raise self._located_error(
-                f"encoding: expected one of {', '.join(_ENCODINGS)}; got {format_value(encoding)}"
-            )
 
     def _refuse_doctype(self, name: str, *_: object) -> None:
         raise self._located_error(

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from psgdsim.base.errors import format_value
-from psgdsim.base.io.files import read_bounded
+from psgdsim.base.io.files import read_text
 from psgdsim.topologies.cables import LinkRow
 from psgdsim.topologies.edge_list import read_edge_list
 from psgdsim.topologies.graph import suggest_name
@@ -22,7 +22,7 @@ from psgdsim.topologies.written import NO_DEFAULTS, LinkDefaults, ParsedNetwork
 MAX_NBYTES: Final = 2**23
 
 _EDGE_LIST_SUFFIXES: Final = (".edges", ".edgelist", ".csv", ".tsv", ".txt")
-_READERS: Final[dict[str, Callable[[str, bytes, LinkDefaults], ParsedNetwork]]] = {
+_READERS: Final[dict[str, Callable[[str, str, LinkDefaults], ParsedNetwork]]] = {
     ".graphml": read_graphml,
     **dict.fromkeys(_EDGE_LIST_SUFFIXES, read_edge_list),
 }
@@ -60,16 +60,16 @@ def read_network(path: str, switches: tuple[str, ...] = (), defaults: LinkDefaul
     if suffix not in _READERS:
         raise ValueError(f"file: expected a name that ends in {', '.join(_READERS)}; got {format_value(path)}")
     try:
-        data = read_bounded(path, MAX_NBYTES)
+        text = read_text(path, MAX_NBYTES)
     except ValueError as error:
         raise ValueError(f"file: {error}") from None
-    return _parse_network(path, data, switches, defaults)
+    return _parse_network(path, text, switches, defaults)
 
 
 @functools.lru_cache(maxsize=2)  # a scenario's parts are built several times
-def _parse_network(path: str, data: bytes, patterns: tuple[str, ...], defaults: LinkDefaults) -> NetworkDescription:
+def _parse_network(path: str, text: str, patterns: tuple[str, ...], defaults: LinkDefaults) -> NetworkDescription:
     source = f"file: {path}"
-    nodes, links = _READERS[Path(path).suffix.lower()](source, data, defaults)
+    nodes, links = _READERS[Path(path).suffix.lower()](source, text, defaults)
     names = [name for name, _ in nodes]
     listed = _match_switches(patterns, names)
     switches = {name for name, is_switch in nodes if is_switch or name in listed}

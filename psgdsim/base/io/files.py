@@ -3,25 +3,29 @@
 from __future__ import annotations
 
 import codecs
+import itertools
 import json
+import math
 import os
 import re
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any, Final
 
 from psgdsim.base.system.files import read_error_reason
 
-_BYTE_ORDER_MARKS: Final = (
-    (codecs.BOM_UTF8, "utf-8-sig"),
-    (codecs.BOM_UTF16_LE, "utf-16"),
-    (codecs.BOM_UTF16_BE, "utf-16"),
-)
+WINDOWS_1252: Final = "cp1252"
+
+_CODECS: Final = {"utf_16": "utf-16", "utf_8": "utf-8-sig", "cp1252": WINDOWS_1252}
+"""Python's codec for each encoding that is read, the strictest first: nearly any bytes are valid Windows-1252."""
+
+_FIRST_NON_ASCII: Final = re.compile(rb"[\x80-\xff](?:..)*?(?:[\0-\x7f]|.?\Z)", re.DOTALL)
+"""A byte order mark, or the first letters beyond ASCII. The length is even, so no character of UTF-16 is cut."""
+
 _COMPRESSION_MAGIC: Final = re.compile(
     rb"(?P<gzip>\x1f\x8b)|(?P<bz2>BZh[1-9]1AY)|(?P<lzma>\xfd7zXZ)|(?P<zip>PK\x03\x04)|(?P<zstd>\x28\xb5\x2f\xfd)"
 )
 """The magic bytes of compressed files."""
-
-_SNIFF_NBYTES: Final = 64
 
 
 def read_bounded(path: str | os.PathLike[str], limit: int) -> bytes:
@@ -62,40 +66,60 @@ def read_json_object(path: Path) -> dict[str, Any]:
 
 
 def decode(data: bytes) -> str:
-    """Decode UTF-8 or Windows' UTF-16, with or without a byte order mark.
+    """Return the text in UTF-8, UTF-16 with a byte order mark, or Windows-1252.
 
     Raises:
-        ValueError: the data is in neither encoding; the message begins with line and column, `LINE:COLUMN: `.
+        ValueError: the data is no such text; the message begins with line and column, `LINE:COLUMN: `.
     """
-    encoding = detect_encoding(data)
-    try:
-        return data.decode(encoding)
-    except UnicodeDecodeError as error:
-        before = data[: error.start].decode(encoding, errors="replace")
-        line, column = before.count("\n") + 1, len(before) - (before.rfind("\n") + 1) + 1
-        raise ValueError(f"{line}:{column}: {decode_error_message(data[error.start], data)}") from None
+    return "".join(decode_blocks([data], detect_encoding([data])))
 
 
-def decode_error_message(byte: int, head: bytes) -> str:
-    """Return the message for an undecodable byte, given the file's first bytes."""
-    advice = "it is compressed: unpack it, or save it as text" if detect_compression(head) else "save the file as UTF-8"
-    return f"expected text in UTF-8; got the byte 0x{byte:02x}: {advice}"
+def detect_encoding(blocks: Iterable[bytes]) -> str:
+    """Return the codec for a text that comes in blocks of whole lines.
+
+    The first bytes beyond ASCII decide, however late they come. So a damaged byte in UTF-8 is an error with a place,
+    and does not garble all other letters.
+    """
+    samples = (_FIRST_NON_ASCII.search(block) for block in blocks if not block.isascii())
+    if (sample := next(samples, None)) is None:
+        return _CODECS["utf_8"]
+    import charset_normalizer
+
+    # The library's measure of mess is made for prose: it refuses or garbles a header such as `t (°C);€;±`.
+    matches = charset_normalizer.from_bytes(sample[0], cp_isolation=list(_CODECS), threshold=math.inf)
+    fitting = {match.encoding for match in matches}
+    return next((codec for name, codec in _CODECS.items() if name in fitting), _CODECS["utf_8"])
+
+
+def decode_blocks(blocks: Iterable[bytes], encoding: str) -> Iterator[str]:
+    """Yield the text in each block of a file; see `decode` for the errors."""
+    decoder = codecs.getincrementaldecoder(encoding)()
+    line = column = 1
+    for index, block in enumerate(itertools.chain(blocks, [b""])):
+        if index == 0 and detect_compression(block):
+            raise ValueError("1:1: expected text; it is compressed: unpack it, or save it as text")
+        problem = None
+        state = decoder.getstate()
+        try:
+            text = decoder.decode(block, final=not block)
+        except UnicodeDecodeError as error:
+            num_valid = len(block) - len(error.object[error.start :])
+            decoder.setstate(state)
+            text = decoder.decode(block[: max(0, num_valid)])
+            problem = f"expected text in UTF-8; got the byte 0x{error.object[error.start]:02x}: save the file as UTF-8"
+        if line == 1 and "\0" in text.partition("\n")[0]:
+            text = text.partition("\0")[0]
+            problem = (
+                "expected text; got the byte 0x00: if it is an archive, such as .tar.gz, unpack it; if it is UTF-16 "
+                "without a byte order mark, save it as UTF-8"
+            )
+        line += text.count("\n")
+        column = len(text) - text.rfind("\n") if "\n" in text else column + len(text)
+        if problem:
+            raise ValueError(f"{line}:{column}: {problem}")
+        yield text
 
 
 def detect_compression(head: bytes) -> str | None:
     """Detect the compression, if any, from a file's first bytes."""
     return match.lastgroup if (match := _COMPRESSION_MAGIC.match(head)) else None
-
-
-def detect_encoding(head: bytes) -> str:
-    """Detect the encoding from a text's first bytes; see `decode`."""
-    return next((name for mark, name in _BYTE_ORDER_MARKS if head.startswith(mark)), None) or _guess_encoding(head)
-
-
-def _guess_encoding(data: bytes) -> str:
-    """Return the encoding of a text without a byte order mark: UTF-16 if every other byte is 0."""
-    head = data[:_SNIFF_NBYTES]
-    for name, zeros, others in (("utf-16-le", head[1::2], head[::2]), ("utf-16-be", head[::2], head[1::2])):
-        if zeros and not any(zeros) and all(others):
-            return name
-    return "utf-8"

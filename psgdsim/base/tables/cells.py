@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import contextlib
+import functools
+import itertools
 import math
 import re
 import unicodedata
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from psgdsim.base.errors import format_value
 from psgdsim.base.lazy import np
+from psgdsim.base.tables.buffers import from_mask, to_numpy
 from psgdsim.base.tables.number_formats import normalize_number
 
 CHUNK_NBYTES: Final = 2**22
@@ -46,6 +49,45 @@ _SYMBOLS: Final = str.maketrans("\u2212\u2019", "-'", "$€£¥%")
 _NEGATIVE: Final = re.compile(r"\((.+)\)|(.+)-")
 """A negative number in accounting notation: `(5)` or `5-`."""
 
+
+class ParsedTexts(Sequence[str]):
+    """A column of texts that stays in pyarrow's memory; only the distinct texts become Python's, when asked for.
+
+    Args:
+        array: the cells, as an array of strings without nulls.
+        numbers: the same cells as by `as_numbers`, if that is known already.
+        keeps_blanks: whether the cells keep surrounding blanks.
+    """
+
+    def __init__(self, array: Any, numbers: np.ndarray | None = None, *, keeps_blanks: bool = False) -> None:
+        self._array = array
+        self._keeps_blanks = keeps_blanks
+        self.numbers = numbers
+
+    @functools.cached_property
+    def coded(self) -> tuple[list[str], np.ndarray]:
+        """The texts in the order of their first rows, and each row's index among them."""
+        encoded = self._array.dictionary_encode()
+        texts = encoded.dictionary.to_pylist()
+        return texts if self._keeps_blanks else list(map(str.strip, texts)), to_numpy(encoded.indices, "int32")
+
+    def where(self, mask: np.ndarray) -> ParsedTexts:
+        """Return the rows in a mask."""
+        numbers = None if self.numbers is None else self.numbers[mask]
+        return ParsedTexts(self._array.filter(from_mask(mask)), numbers, keeps_blanks=self._keeps_blanks)
+
+    def __len__(self) -> int:
+        return len(self._array)
+
+    def __iter__(self) -> Iterator[str]:
+        texts, indices = self.coded
+        return map(texts.__getitem__, indices.tolist())
+
+    def __getitem__(self, index: Any) -> Any:
+        texts, indices = self.coded
+        return [texts[i] for i in indices[index]] if isinstance(index, slice) else texts[indices[index]]
+
+
 Cells: TypeAlias = "np.ndarray | Sequence[str]"
 """The cells of one column: float64 with NaN for missing values, or texts."""
 
@@ -65,6 +107,7 @@ class TableChunk(NamedTuple):
         target: the column to predict, if the format names one.
         group: the column with each row's group, if the format names one.
         literal: the columns whose cells are all names, even digits and markers of missing values.
+        has_serial_dates: whether a spreadsheet may have saved dates as numbers of days.
     """
 
     columns: dict[str, Cells]
@@ -73,6 +116,7 @@ class TableChunk(NamedTuple):
     target: str | None = None
     group: str | None = None
     literal: tuple[str, ...] = ()
+    has_serial_dates: bool = False
 
 
 @dataclass(frozen=True)
@@ -86,8 +130,7 @@ class TableReadOptions:
         indices: the features of LIBSVM data; None for the features of this file alone.
         on_guess: called with each guess, in words.
         on_drop: called with the reason why rows were left out, and the number of rows.
-        is_numeric: whether a column of numbers may come as floats instead of texts. If given, the caller handles
-            `bulk.IrregularTable` and pyarrow's errors, by reading again without this option.
+        is_numeric: whether a column may be needed as numbers, which readers then parse ahead, on several cores.
         quoting: whether quotes enclose cells; None to guess for a tab-separated file.
         text: the column with sentences, if any.
         keeps_values: whether JSON and Arrow give cells as Python values, lists and objects included.
@@ -124,6 +167,11 @@ def is_number(text: str) -> bool:
     return True
 
 
+def numbers_with_marks(texts: Iterable[str]) -> Iterator[str]:
+    """Yield the numbers that have a point or a comma, without symbols."""
+    return (strip_number_symbols(text) for text in texts if ("." in text or "," in text) and is_number(text))
+
+
 def _parse_number(text: str, mark: str) -> float:
     try:
         if mark == "." or "." not in text:
@@ -137,6 +185,8 @@ def as_numbers(cells: Cells, mark: str) -> np.ndarray:
     """Return cells as float64, NaN where one is missing; `ValueError` names one that is no number."""
     if not isinstance(cells, Sequence):
         return cells
+    if isinstance(cells, ParsedTexts):
+        return map_texts(lambda texts: as_numbers(texts, mark), cells) if cells.numbers is None else cells.numbers
     if mark == ".":
         with contextlib.suppress(ValueError):  # several times as fast where all are plain
             return np.fromiter(map(float, cells), float, len(cells))
@@ -149,6 +199,21 @@ def _parse_number_cell(text: str, mark: str) -> float:
     except ValueError:
         expected = "numbers with one clear decimal mark" if is_number(text) else "numbers, as in other rows"
         raise ValueError(f"expected {expected}; got {format_value(text)}") from None
+
+
+def map_texts(encode: Callable[[Sequence[str]], np.ndarray], cells: Cells) -> np.ndarray:
+    """Return `encode(as_texts(cells))`, a number for each text; where the repeats are known, they are left out."""
+    if not isinstance(cells, ParsedTexts):
+        return encode(as_texts(cells))
+    texts, indices = cells.coded
+    return np.asarray(encode(texts)[indices])
+
+
+def cells_where(cells: Cells, mask: np.ndarray) -> Cells:
+    """Return the cells of the rows in a mask."""
+    if isinstance(cells, ParsedTexts):
+        return cells.where(mask)
+    return list(itertools.compress(cells, mask)) if isinstance(cells, Sequence) else cells[mask]
 
 
 def as_texts(cells: Cells) -> Sequence[str]:

@@ -6,25 +6,20 @@ import collections
 import csv
 import itertools
 import re
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
 from psgdsim.base.errors import format_value
-from psgdsim.base.tables import bulk, quoting
-from psgdsim.base.tables.cells import (
-    HEADER_GUESS,
-    MISSING_TEXT,
-    NO_HEADER_GUESS,
-    TOTAL_LABELS,
-    TableChunk,
-    TableReadOptions,
-    is_number,
-    strip_number_symbols,
-)
+from psgdsim.base.io.files import WINDOWS_1252
+from psgdsim.base.tables import body, csv_parser, quoting
+from psgdsim.base.tables.cells import HEADER_GUESS, NO_HEADER_GUESS, TableChunk, TableReadOptions, numbers_with_marks
 from psgdsim.base.tables.dialect import DialectRules, TableDialect, TextRow, detect_dialect, detect_separator
 from psgdsim.base.tables.header import find_first_row, usual_width
-from psgdsim.base.tables.lines import MAX_LINE, TextFileLines, chunk_rows
+from psgdsim.base.tables.lines import MAX_LINE, TextFileLines
 from psgdsim.base.tables.number_formats import detect_decimal_mark
+from psgdsim.base.tables.row_blocks import RowBlock, read_row_blocks
 
 
 def read_chunks(path: Path, options: TableReadOptions) -> Iterator[TableChunk]:
@@ -43,25 +38,36 @@ def read_chunks(path: Path, options: TableReadOptions) -> Iterator[TableChunk]:
             _check_commas(dialect.head)
         if options.keeps_blanks and not _is_padded(lines, dialect):
             rules = rules._replace(keeps_blanks=True)
-
-        def rows() -> Iterator[TextRow]:
-            return itertools.islice(rules.split(lines, dialect.separator), dialect.start, None)
-
-        are_wanted = [options.is_wanted(title) for title in titles]
-        mark = detect_decimal_mark(_numbers_with_marks(dialect.head[dialect.start :], are_wanted), dialect.separator)
-        is_bulk = bool(mark) and dialect.separator != " " and rules.has_quotes and bulk.can_parse(lines, options)
-        mark = mark if is_bulk else detect_decimal_mark(_numbers_with_marks(rows(), are_wanted), dialect.separator)
+        mark = _decimal_mark(read_row_blocks(lines, dialect, rules), dialect, rules, titles, options)
         if dialect.separator != "," or mark == ",":
             decimals = ", with decimal commas" if mark == "," else ""
             options.on_guess(f"cells are separated by {dialect.separator!r}{decimals}")
-        if lines.encoding == "cp1252":
+        if lines.encoding == WINDOWS_1252:
             options.on_guess("the encoding is Windows-1252")
-        if is_bulk:
-            yield from bulk.parse_delimited(lines, dialect, titles, mark, TOTAL_LABELS, options)
-        else:
-            yield from rows_to_chunks(rows(), titles, mark, options)
+        parse = _block_parser(dialect, rules, titles)
+        tables = body.map_ahead(parse, read_row_blocks(lines, dialect, rules))
+        yield from body.to_chunks(tables, titles, mark, replace(options, keeps_blanks=rules.keeps_blanks))
     except ValueError as error:
         raise ValueError(f"{path}:{error}") from None
+
+
+def _block_parser(dialect: TableDialect, rules: DialectRules, titles: list[str]) -> Callable[[RowBlock], Any]:
+    # A spreadsheet may end every row with empty cells.
+    width = max(len(titles), usual_width(row.width for row in dialect.head[dialect.start :]))
+    return csv_parser.BlockParser(dialect.separator, rules.has_quotes, len(titles), width).parse
+
+
+def _decimal_mark(
+    blocks: Iterable[RowBlock], dialect: TableDialect, rules: DialectRules, titles: list[str], options: TableReadOptions
+) -> str:
+    """Return the decimal mark of the first number that shows it, be that in the last row."""
+    wanted = [i for i, title in enumerate(titles) if options.is_wanted(title)]
+    signs = '."' if dialect.separator == "," else ".,"  # among commas, a decimal comma needs quotes
+    candidates = (block for block in blocks if any(sign in block.text for sign in signs))
+    tables = map(_block_parser(dialect, rules, titles), candidates)
+    in_head = (row.cells[i] for row in dialect.head[dialect.start :] for i in wanted if i < len(row.cells))
+    in_body = (text for table in tables for i in wanted for text in body.marked_digits(table[i]))
+    return detect_decimal_mark(numbers_with_marks(itertools.chain(in_head, in_body)), dialect.separator)
 
 
 def _dialect_rules(lines: TextFileLines, options: TableReadOptions) -> DialectRules:
@@ -121,15 +127,6 @@ def column_titles(head: list[TextRow], header: TextRow | None, start: int, optio
     return header.cells
 
 
-def rows_to_chunks(
-    rows: Iterable[TextRow], titles: list[str], mark: str, options: TableReadOptions
-) -> Iterator[TableChunk]:
-    """Yield the rows below a header, in chunks."""
-    for chunk in chunk_rows((row, len(row) + sum(map(len, row))) for row in _data_rows(rows, titles, options)):
-        columns = zip(titles, zip(*chunk, strict=True), strict=True)
-        yield TableChunk({title: column for title, column in columns if title}, mark, MISSING_TEXT)
-
-
 def _check_commas(head: list[TextRow]) -> None:
     """Raise `ValueError` if a title above two columns may as well be the header of one with decimal commas."""
     if len(head[0].cells) == 1 < usual_width(len(row.cells) for row in head):
@@ -138,38 +135,6 @@ def _check_commas(head: list[TextRow]) -> None:
             raise ValueError(
                 f"{head[1].line}: expected rows that can be read in one way; got {format_value(rows[0])} below "
                 f"{format_value(top)}: begin the file with a line `sep=;` if that is one number, or `sep=,` if two"
-            )
-
-
-def _data_rows(rows: Iterable[TextRow], titles: list[str], options: TableReadOptions) -> Iterator[list[str]]:
-    """Yield full rows; drop repeated headers, and a last row that is the only row labelled as a total."""
-    width = len(titles)
-    num_totals = 0
-    last = None
-    has_words = width > 1 and not all(title.isdigit() for title in titles if title)
-    for row in rows:
-        if len(row.cells) > width:
-            raise ValueError(f"{row.line}: expected {width} cells, as other rows have; got {len(row.cells)}")
-        if has_words and row.cells == titles:
-            options.on_drop("repeated header", 1)
-            continue
-        if last is not None:
-            num_totals += last[0].lower() in TOTAL_LABELS
-            yield last
-        last = row.cells + [""] * (width - len(row.cells))
-    if last is not None and (num_totals or last[0].lower() not in TOTAL_LABELS):
-        yield last
-    elif last is not None:
-        options.on_drop("row of totals", 1)
-
-
-def _numbers_with_marks(rows: Iterable[TextRow], are_wanted: Sequence[bool]) -> Iterator[str]:
-    """Yield the numbers that have a point or a comma."""
-    for row in rows:
-        if "." in (text := "".join(row.cells)) or "," in text:
-            cells = itertools.compress(row.cells, are_wanted)
-            yield from (
-                strip_number_symbols(cell) for cell in cells if ("." in cell or "," in cell) and is_number(cell)
             )
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import csv
 import itertools
 import re
@@ -33,12 +32,14 @@ class TextRow(NamedTuple):
         cells: the row's cells, without trailing empty cells.
         width: the number of cells, including trailing empty cells.
         uncut: where a comment was cut off, the cells that the row has if the `#` is text.
+        num_lines: more than 1 if cells have line breaks.
     """
 
     line: int
     cells: list[str]
     width: int = 0
     uncut: Sequence[str] = ()
+    num_lines: int = 1
 
 
 class DialectRules(NamedTuple):
@@ -52,7 +53,7 @@ class DialectRules(NamedTuple):
         separators: the candidates.
         has_quotes: whether quotes enclose cells; otherwise quotes are text.
         has_comments: whether a line with a separator may be a comment.
-        keeps_blanks: whether cells keep surrounding blanks.
+        keeps_blanks: whether cells are documents, which keep surrounding blanks and may begin like a comment.
     """
 
     score: Callable[[list[TextRow], bool], tuple[float, ...]]
@@ -85,6 +86,11 @@ class TableDialect(NamedTuple):
     head: list[TextRow]
     header: TextRow | None
     start: int
+
+    @property
+    def num_top_lines(self) -> int:
+        """The number of lines above the data."""
+        return self.head[self.start - 1].line if self.start else self.head[0].line - self.head[0].num_lines
 
 
 class _TooManyColumnsError(ValueError):
@@ -172,22 +178,11 @@ def split_rows(
         for raw in reader:
             if cells := trim_cells(raw):
                 uncut = _cells_with_comment(row_lines, separator) if is_typed else ()
-                cells = _untrimmed_cells(row_lines, cells, separator, quoting) if keeps_blanks else cells
-                yield TextRow(reader.line_num, cells, len(cells if separator == " " else raw), uncut)
+                yield TextRow(reader.line_num, cells, len(cells if separator == " " else raw), uncut, len(row_lines))
             row_lines.clear()
     except csv.Error as error:
         line = reader.line_num - len(row_lines) + 1
         raise ValueError(f"{line}: {error}, in the row that begins with {format_value(row_lines[0].strip())}") from None
-
-
-def _untrimmed_cells(lines: list[str], cells: list[str], separator: str, quoting: Any) -> list[str]:
-    """Return the cells of a row's lines untrimmed; blanks before a quote only separate cells."""
-    for skips in (False, True):
-        with contextlib.suppress(csv.Error, ValueError):
-            [raw] = csv.reader(_normalize_unicode(lines), delimiter=separator, quoting=quoting, skipinitialspace=skips)
-            if trim_cells(raw) == cells:
-                return raw[: len(cells)]
-    return cells
 
 
 def trim_cells(raw: Iterable[str]) -> list[str]:

@@ -8,9 +8,8 @@ import zipfile
 from pathlib import Path
 from typing import Final, Literal
 
-from psgdsim.base.io.files import detect_encoding
 from psgdsim.base.tables import arrays, arrow, json_tables, libsvm
-from psgdsim.base.tables.lines import decompressed_head, first_bytes
+from psgdsim.base.tables.lines import decompressed_head, first_bytes, head_text
 
 TableFormat = Literal["arrow", "numpy", "xlsx", "json", "libsvm", "delimited"]
 
@@ -88,7 +87,7 @@ def detect_format(path: Path) -> TableFormat:
             return "numpy"
     suffixes = {*map(str.lower, path.suffixes)}
     head = decompressed_head(path)
-    text = head.decode(detect_encoding(head), errors="replace")
+    text = head_text(path)
     name = _UNSUPPORTED_SUFFIXES.get(path.suffix.lower()) or binary_format_name(head)
     if name := name or next((name for name, form in _UNSUPPORTED_TEXT.items() if re.match(form, text[: 2**14])), None):
         advice = "unpack it" if "archive" in name else "save it as CSV or Parquet"

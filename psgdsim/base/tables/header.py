@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import collections
 import itertools
+import operator
 from collections.abc import Iterable, Sequence
 from typing import Final
 
@@ -23,6 +24,8 @@ def find_first_row(head: list[TextRow], has_header: bool | None) -> tuple[int, b
         raise ValueError("1: expected a table; the file has no rows")
     width = usual_width(len(row.cells) for row in head)
     index = next(i for i, row in enumerate(head) if len(row.cells) >= width or sum(map(bool, row.cells)) > 1)
+    if has_header is not False and _names_groups([row.cells for row in head[index:]]):
+        index += 1
     if has_header is None:
         top, *rows = (row.cells for row in head[index:])
         has_header = _is_header(top, [row for row in rows if row != top])
@@ -35,6 +38,21 @@ def usual_width(widths: Iterable[int]) -> int:
     return max(counts, key=lambda width: (counts[width], width), default=0)
 
 
+def _names_groups(rows: list[list[str]]) -> bool:
+    """Whether the first row has a name for several columns each, as merged cells do, and the second is the header."""
+    if len(rows) < 3:
+        return False
+    top, titles, *below = rows
+    spanned = [*itertools.dropwhile(operator.not_, top), *[""] * (len(titles) - len(top))]
+    are_words = not any(title.lower() in MISSING_NUMBER or is_number(title) or is_date(title) for title in titles)
+    columns = ([row[i] for row in below if i < len(row) and row[i]] for i in range(len(titles)))
+    return "" in spanned and are_words and any(map(_are_values, columns))
+
+
+def _are_values(cells: Sequence[str]) -> bool:
+    return bool(cells) and all(is_number(cell) or is_date(cell) for cell in cells)
+
+
 def _is_header(top: list[str], rows: list[list[str]]) -> bool:
     columns = [
         [row[i] for row in rows if i < len(row) and row[i].lower() not in MISSING_NUMBER] for i in range(len(top))
@@ -42,7 +60,7 @@ def _is_header(top: list[str], rows: list[list[str]]) -> bool:
     named = [(title, below) for title, below in zip(top, columns, strict=True) if title.lower() not in MISSING_NUMBER]
     words = [(title, below) for title, below in named if not _is_value(title, below)]
     num_repeated = sum(title in below for title, below in words)
-    if any(below and all(is_number(cell) or is_date(cell) for cell in below) for _, below in words):
+    if any(_are_values(below) for _, below in words):
         return True
     if len(words) == len(named):
         return 2 * num_repeated <= len(words)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import itertools
 import json
 import re
 from collections.abc import Callable, Iterable, Iterator
@@ -10,7 +9,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from psgdsim.base.errors import format_value
-from psgdsim.base.tables import bulk, leaf
+from psgdsim.base.tables import leaf
 from psgdsim.base.tables.cells import (
     HEADER_GUESS,
     NO_HEADER_GUESS,
@@ -33,9 +32,6 @@ _BLOCK_LENGTH: Final = 2**22
 _ARRAY_START: Final = re.compile(r"\s*\[\s*\{")
 _AFTER_ROW: Final = re.compile(r"\s*(?:(,)\s*(?=\S)|\]\s*\Z)")
 
-_NUM_HEAD_ROWS: Final = 200
-"""The rows that decide the keys and their types for pyarrow."""
-
 _Record = dict[str, Any]
 _RecordSource = Callable[[], Iterable[tuple[_Record, int]]]
 """Returns the rows anew in each call, each with an approximate size [byte]."""
@@ -49,11 +45,7 @@ def read_chunks(path: Path, options: TableReadOptions) -> Iterator[TableChunk]:
             yield from _records_to_chunks(lambda: _iter_json_array(lines), options)
             return
         document = None if _is_json_lines(path, lines) else parse_document(lines)
-        if document is None and bulk.can_parse(lines, options):
-            yield from bulk.parse_json_lines(
-                lines, _first_values(itertools.islice(_iter_json_lines(lines), _NUM_HEAD_ROWS)), options
-            )
-        elif document is None:
+        if document is None:
             yield from _records_to_chunks(lambda: _iter_json_lines(lines), options)
         elif type(document) is dict and type(document.get("user_data")) is dict:
             yield from _leaf_chunks(document["user_data"], options)
@@ -66,8 +58,11 @@ def read_chunks(path: Path, options: TableReadOptions) -> Iterator[TableChunk]:
 def _first_values(records: Iterable[tuple[_Record, int]]) -> _Record:
     """Return the first value of each key that is not null."""
     firsts: _Record = {}
+    settled: set[str] = set()
     for record, _ in records:
-        firsts |= {name: value for name, value in record.items() if firsts.get(name) is None}
+        if not settled.issuperset(record):
+            firsts |= {name: value for name, value in record.items() if name not in settled}
+            settled.update(name for name, value in record.items() if value is not None)
     return firsts
 
 

@@ -12,9 +12,8 @@ from pathlib import Path
 from typing import Any, Final
 
 from psgdsim.base.errors import format_value
-from psgdsim.base.io.files import detect_encoding
 from psgdsim.base.tables.cells import TableReadOptions
-from psgdsim.base.tables.lines import decompressed_head
+from psgdsim.base.tables.lines import head_text
 
 _LEAF_START: Final = re.compile(r'\s*\{\s*"((users|num_samples|hierarchies)"\s*:\s*\[|user_data"\s*:\s*\{)')
 
@@ -23,8 +22,7 @@ def is_leaf(file: Path) -> bool:
     """Whether a file begins like a LEAF file."""
     with contextlib.suppress(ValueError):
         if ".json" in file.suffixes and not file.name.startswith("."):
-            head = decompressed_head(file)
-            return bool(_LEAF_START.match(head.decode(detect_encoding(head), errors="replace")))
+            return bool(_LEAF_START.match(head_text(file)))
     return False
 
 

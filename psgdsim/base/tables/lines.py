@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import codecs
+import collections
 import contextlib
 import importlib
 import io
@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import IO, Final, TypeVar
 
-from psgdsim.base.io.files import decode_error_message, detect_compression, detect_encoding
+from psgdsim.base.io.files import decode_blocks, detect_compression, detect_encoding
 from psgdsim.base.system.files import read_error_reason
 from psgdsim.base.tables import cells
 
@@ -48,6 +48,12 @@ def decompressed_head(path: Path) -> bytes:
         raise ValueError(f"{path}:{error}") from None
 
 
+def head_text(path: Path) -> str:
+    """Return the beginning of any file as text, to recognize its format by; see `decompressed_head`."""
+    head = decompressed_head(path)
+    return head.decode(detect_encoding([head]), errors="replace")
+
+
 def _decompressor_name(path: Path) -> str:
     compression = detect_compression(first_bytes(path))
     return compression if compression in _DECOMPRESSORS else "io"
@@ -58,40 +64,35 @@ def _open_decompressed(path: Path, decompressor: str) -> Iterator[IO[bytes]]:
     try:
         with importlib.import_module(decompressor).open(path, "rb") as file:
             yield file
-    except MemoryError:
+    except (MemoryError, UnicodeDecodeError):
         raise
     except Exception as error:  # each compression has errors of its own
         raise ValueError(f" cannot be read: {error}") from None
 
 
 class TextFileLines:
-    """The lines of a file in UTF-8, UTF-16, or else Windows-1252, in which Excel saves; read anew in each loop.
-
-    Args:
-        is_unicode: whether to refuse Windows-1252.
+    """The lines of a file, in an encoding of `io.files.decode`; read anew in each loop.
 
     Raises:
-        ValueError: the file is not text in these encodings; the caller prefixes the message with `PATH:`.
+        ValueError: the file is not such a text; the caller prefixes the message with `PATH:`.
     """
 
-    def __init__(self, path: Path, *, is_unicode: bool = False) -> None:
-        self._path, self._decompressor = path, _decompressor_name(path)
-        head = next(self._read_blocks())
-        self.encoding = detect_encoding(head)
-        if (problem := self._find_decode_error(self.encoding, head)) is not None:
-            is_other = is_unicode or self.encoding != "utf-8" or b"\0" in head or detect_compression(head)
-            if is_other or self._find_decode_error("cp1252", head):
-                raise ValueError(problem)
-            self.encoding = "cp1252"
-        if not is_unicode and "\0" in self.read_head().partition("\n")[0]:
-            raise ValueError("1: expected text; got the byte 0x00: if it is an archive, such as .tar.gz, unpack it")
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self._decompressor = _decompressor_name(path)
+        self.encoding = detect_encoding(self._read_blocks())
+        next(decode_blocks(self._read_blocks(), self.encoding))  # refuses a binary file
 
     def __iter__(self) -> Iterator[str]:
+        return self.read_in_blocks(0)
+
+    def read_in_blocks(self, length: int, num_skipped: int = 0) -> Iterator[str]:
+        """Yield whole lines, more than `length` characters at a time, below the first `num_skipped` lines."""
         with self.open_text() as text:
-            while line := text.readline(MAX_LINE):
-                if len(line) == MAX_LINE:
-                    raise ValueError(f"it has a line of {MAX_LINE} characters or more")
-                yield line
+            for _ in range(num_skipped):
+                _read_line(text)
+            while block := text.read(length) + _read_line(text):
+                yield block
 
     def read_head(self, length: int = _HEAD_NBYTES) -> str:
         """Return the first characters."""
@@ -110,45 +111,27 @@ class TextFileLines:
     @contextlib.contextmanager
     def open_text(self, newline: str | None = None) -> Iterator[IO[str]]:
         """Open the text; `newline` works as in `open`."""
-        with (
-            _open_decompressed(self._path, self._decompressor) as file,
-            io.TextIOWrapper(file, self.encoding, newline=newline) as text,
-        ):
-            yield text
-
-    @property
-    def nbytes(self) -> int:
-        """The size of the file."""
-        return self._path.stat().st_size
-
-    def open_binary(self) -> contextlib.AbstractContextManager[IO[bytes]]:
-        """Open the content, uncompressed; any error in the block becomes a `ValueError`."""
-        return _open_decompressed(self._path, self._decompressor)
+        try:
+            with (
+                _open_decompressed(self._path, self._decompressor) as file,
+                io.TextIOWrapper(file, self.encoding, newline=newline) as text,
+            ):
+                yield text
+        except UnicodeDecodeError:
+            collections.deque(decode_blocks(self._read_blocks(), self.encoding), maxlen=0)  # names line and column
+            raise
 
     def _read_blocks(self) -> Iterator[bytes]:
-        """Yield the content; the last block is empty."""
         with _open_decompressed(self._path, self._decompressor) as file:
-            while block := file.read(_BLOCK_NBYTES):
+            while block := file.read(_BLOCK_NBYTES) + file.readline(_BLOCK_NBYTES):
                 yield block
-        yield b""
 
-    def _find_decode_error(self, encoding: str, head: bytes) -> str | None:
-        """Return a message on the first undecodable byte, or None; even the last line may decide the encoding."""
-        if encoding.startswith("utf-8") and all(block.isascii() for block in self._read_blocks()):
-            return None
-        decoder, line, column = codecs.getincrementaldecoder(encoding)(), 1, 1
-        for block in self._read_blocks():
-            bad_byte = None
-            try:
-                text = decoder.decode(block, final=not block)
-            except UnicodeDecodeError as error:
-                text = error.object[: error.start].decode(encoding, errors="replace")
-                bad_byte = error.object[error.start]
-            line += text.count("\n")
-            column = len(text) - text.rfind("\n") if "\n" in text else column + len(text)
-            if bad_byte is not None:
-                return f"{line}:{column}: {decode_error_message(bad_byte, head)}"
-        return None
+
+def _read_line(text: IO[str]) -> str:
+    line = text.readline(MAX_LINE)
+    if len(line) == MAX_LINE:
+        raise ValueError(f"it has a line of {MAX_LINE} characters or more")
+    return line
 
 
 def chunk_rows(rows: Iterable[tuple[_T, int]]) -> Iterator[list[_T]]:

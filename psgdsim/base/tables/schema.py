@@ -17,6 +17,7 @@ from typing import Any, Final, NamedTuple
 
 from psgdsim.base.errors import format_value, name_hint
 from psgdsim.base.io.files import read_text
+from psgdsim.base.tables.cells import TOTAL_LABELS
 from psgdsim.base.tables.dialect import DialectRules, TableDialect, TextRow, detect_dialect, split_rows
 from psgdsim.base.tables.number_formats import detect_decimal_mark, normalize_number
 
@@ -63,7 +64,7 @@ class ColumnSpec:
 
     def unit_from_title(self, title: str) -> str | None:
         """Return the unit that a title gives, as `Latency (ms)` and `latency_ms` do; None for another column."""
-        words = " ".join(re.split(r"[\s_()\[\]]+", title)).strip()
+        words = " ".join(re.split(r"[\s_()\[\]\uff08\uff09\uff3b\uff3d]+", title)).strip()  # or full-width brackets
         for name in (self.name, *self.aliases):
             if words.lower() == name:
                 return self.unit
@@ -140,11 +141,12 @@ def parse_one_of(
     try:
         dialects = {name: _dialect_for_columns(lines, columns) for name, columns in forms.items()}
         name = max(forms, key=lambda name: _schema_score(dialects[name], forms[name]))
-        layout = _locate_columns(dialects[name], forms[name])
+        dialect = _with_row_of_units(dialects[name], forms[name])
+        layout = _locate_columns(dialect, forms[name])
     except ValueError as error:
         kind = MissingHeaderError if isinstance(error, MissingHeaderError) else ValueError
         raise kind(f"{source}:{error}") from None
-    return name, layout.units, parse_rows(lines, dialects[name], forms[name], layout, max_rows, source)
+    return name, layout.units, parse_rows(lines, dialect, forms[name], layout, max_rows, source)
 
 
 def split_lines(text: str) -> list[str]:
@@ -168,6 +170,8 @@ def parse_rows(
         raise ValueError(f"{source}:{error}") from None
     if len(table) > max_rows:
         raise ValueError(f"{source}:{max(1, layout.line)}: expected at most {max_rows} rows; there are more")
+    if table and _is_total(table[-1], columns, layout):
+        del table[-1]
     yield from parse_cells(table, columns, layout, dialect.separator, lambda line: f"{source}:{line}")
 
 
@@ -235,6 +239,12 @@ def _is_data(row: TextRow, columns: Sequence[ColumnSpec]) -> bool:
     return not numbers or any(itertools.starmap(_is_readable, numbers))
 
 
+def _is_total(row: TextRow, columns: Sequence[ColumnSpec], layout: ColumnPositions) -> bool:
+    """Whether a row is a spreadsheet's row of totals, and not a full row about something called `sum`."""
+    required = (index for column, index in zip(columns, layout.indices, strict=True) if column.is_required)
+    return row.cells[0].lower() in TOTAL_LABELS and not all(_cell_text(row, index) for index in required)
+
+
 def _restore_literal_hash(row: TextRow, columns: Sequence[ColumnSpec], layout: ColumnPositions) -> TextRow:
     """Return a row in which a `#` within a name is text, as in `run #1`: spreadsheets do not quote such names."""
     uncut = list(row.uncut)
@@ -257,6 +267,28 @@ def _restore_literal_hash(row: TextRow, columns: Sequence[ColumnSpec], layout: C
 
 def _find_header(rows: Sequence[TextRow], columns: Sequence[ColumnSpec]) -> tuple[int, bool]:
     return next(((i, True) for i, row in enumerate(rows) if _is_header(row, columns)), (0, False))
+
+
+def _with_row_of_units(dialect: TableDialect, columns: Sequence[ColumnSpec]) -> TableDialect:
+    """Return the dialect in which a row of units below the header, if there is one, is part of the titles."""
+    if dialect.header is None or dialect.start == len(dialect.head):
+        return dialect
+    row = dialect.head[dialect.start]
+    units = [cell.strip("()[]") if cell != "-" else "" for cell in row.cells]
+    if not any(units) or len(units) > len(dialect.header.cells):
+        return dialect
+    titles = []
+    for title, unit in itertools.zip_longest(dialect.header.cells, units, fillvalue=""):
+        spellings = (f"{title} ({unit})", title)  # the title may have the unit already
+        fitting = (text for text in spellings for column in columns if _is_same_unit(column, text, unit))
+        if (with_unit := next(fitting, None) if unit else title) is None:
+            return dialect
+        titles.append(with_unit)
+    return dialect._replace(header=dialect.header._replace(cells=titles), start=dialect.start + 1)
+
+
+def _is_same_unit(column: ColumnSpec, title: str, unit: str) -> bool:
+    return (column.unit_from_title(title) or "").lower() == unit.lower()
 
 
 def _locate_columns(dialect: TableDialect, columns: Sequence[ColumnSpec]) -> ColumnPositions:

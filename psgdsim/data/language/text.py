@@ -13,13 +13,13 @@ from pydantic import Field
 
 from psgdsim.base import rng
 from psgdsim.base.errors import DatasetError
-from psgdsim.base.io.files import detect_encoding
+from psgdsim.base.io.files import WINDOWS_1252
 from psgdsim.base.lazy import np
 from psgdsim.base.parts.aliases import also_called
 from psgdsim.base.parts.settings import ColumnName, DataPath
 from psgdsim.base.tables.cells import TableReadOptions, as_texts, columns_from_values
 from psgdsim.base.tables.formats import binary_format_name
-from psgdsim.base.tables.lines import TextFileLines, decompressed_head
+from psgdsim.base.tables.lines import TextFileLines, decompressed_head, head_text
 from psgdsim.base.tables.reading import read_texts
 from psgdsim.data.base import Dataset, DatasetPart, register_dataset
 from psgdsim.data.blocks.partition import NUM_PSEUDO_CLASSES
@@ -203,7 +203,7 @@ def _texts_from_files(
     elif Path(path).is_file():
         warn_of_test_file(Path(path), source)
     test = splits.choose_test_files(source)
-    return [[_read_pieces(file)] for file in splits.train], [[_read_pieces(file)] for file in test]
+    return [[_read_pieces(file, source)] for file in splits.train], [[_read_pieces(file, source)] for file in test]
 
 
 def _text_files(path: Path, tokenizer: str | None, source: DataProvenance) -> FileSplits[Path]:
@@ -232,14 +232,16 @@ def _text_files(path: Path, tokenizer: str | None, source: DataProvenance) -> Fi
 
 def _binary_kind(file: Path) -> str | None:
     """Describe the content of a binary file; return None for a text file."""
-    begin = decompressed_head(file)
-    is_binary = b"\0" in begin[:512] and detect_encoding(begin) == "utf-8"
-    return binary_format_name(begin) or ("binary data" if is_binary else None)
+    is_binary = "\0" in head_text(file)[:512]
+    return binary_format_name(decompressed_head(file)) or ("binary data" if is_binary else None)
 
 
-def _read_pieces(path: Path) -> Iterator[str]:
+def _read_pieces(path: Path, source: DataProvenance) -> Iterator[str]:
     try:
-        with TextFileLines(path, is_unicode=True).open_text(newline="") as file:
+        lines = TextFileLines(path)
+        if lines.encoding == WINDOWS_1252:
+            source.guess(f"the encoding of {path} is Windows-1252")
+        with lines.open_text(newline="") as file:
             while piece := file.read(PIECE_NBYTES):
                 while piece.endswith("\r") and (more := file.read(1)):  # the two halves of a line end stay together
                     piece += more

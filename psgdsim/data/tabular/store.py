@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import errno
-import itertools
 import math
+import re
 import tempfile
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
@@ -12,13 +12,28 @@ from typing import Final, Literal
 
 from psgdsim.base.errors import format_value
 from psgdsim.base.lazy import np
-from psgdsim.base.tables.cells import MISSING_NUMBER, Cells, TableChunk, as_numbers, as_texts, is_number
-from psgdsim.base.tables.dates import detect_order, is_date, parse_timestamp
+from psgdsim.base.tables import dates
+from psgdsim.base.tables.cells import (
+    MISSING_NUMBER,
+    Cells,
+    ParsedTexts,
+    TableChunk,
+    as_numbers,
+    as_texts,
+    cells_where,
+    is_number,
+    map_texts,
+)
 from psgdsim.data.source import DataProvenance
 
 ColumnKind = Literal["number", "date", "text"]
 
 _ADVICE: Final = "mend it, or name the column in as_text or leave_out"
+
+_MAX_SAMPLE: Final = 1000
+"""So many distinct values, evenly spread, show the kind of most."""
+
+_DATE_TITLE: Final = re.compile(r"(?i:(?<![a-z])date(time)?|datum)(?![a-z])|[a-z]Date(?![a-z])")
 
 
 @dataclass(eq=False)
@@ -38,7 +53,7 @@ class ColumnEncoder:
         num_blank: the number of rows before `kind` was decided. These rows are coded as texts, because `none` may be a
             category.
         is_dash_missing: whether `-` is a missing value unless the column turns out to contain `+` too.
-        date_order: see `detect_order`.
+        date_order: see `dates.detect_order`.
     """
 
     name: str
@@ -56,29 +71,50 @@ class ColumnEncoder:
         """Return a number for each row of a piece, or each row in `row_mask`; a `ValueError` names the column."""
         cells = piece.columns[self.name]
         if row_mask is not None:
-            cells = list(itertools.compress(cells, row_mask)) if isinstance(cells, Sequence) else cells[row_mask]
-        self.kind = self.kind or infer_column_kind(cells)
+            cells = cells_where(cells, row_mask)
+        self.kind = self.kind or self._infer_kind(cells, piece)
         if self.kind in (None, "text"):
             self.is_dash_missing = "-" in piece.missing_text and not (self.is_literal or self.keeps_dash)
-            return self._encode_texts(
-                as_texts(cells), frozenset({""}) if self.is_literal else piece.missing_text - {"-"}
-            )
+            no_text = frozenset({""}) if self.is_literal else piece.missing_text - {"-"}
+            return map_texts(lambda texts: self._encode_texts(texts, no_text), cells)
         try:
-            return (
-                as_numbers(cells, piece.decimal_mark) if self.kind == "number" else self._encode_dates(as_texts(cells))
-            )
+            if self.kind == "number":
+                return as_numbers(cells, piece.decimal_mark)
+            return map_texts(lambda texts: self._encode_dates(texts, piece), cells)
         except ValueError as error:
             if self.is_left_out:
                 return np.full(len(cells), np.nan)
             raise ValueError(f"{self.name}: {error}: {_ADVICE}") from None
 
-    def _encode_dates(self, texts: Sequence[str]) -> np.ndarray:
-        dates = [text for text in dict.fromkeys(texts) if text.lower() not in MISSING_NUMBER]
-        self.date_order = self.date_order or detect_order(dates)
-        seconds = {text: parse_timestamp(text, self.date_order) for text in dates}
-        if invalid := next((text for text, value in seconds.items() if value is None), None):
-            raise ValueError(f"expected a date as 2024-01-31; got {format_value(invalid)}")
-        return np.array([seconds.get(text, math.nan) for text in texts], float)
+    def _infer_kind(self, cells: Cells, piece: TableChunk) -> ColumnKind | None:
+        kind = infer_column_kind(cells)
+        if kind == "number" and piece.has_serial_dates and _DATE_TITLE.search(self.name):
+            numbers = (text for text in _distinct_values(as_texts(cells)) if not dates.is_date(text))
+            if all(dates.parse_serial(text) is not None for text in numbers):
+                return "date"
+        return kind
+
+    def _encode_dates(self, texts: Sequence[str], piece: TableChunk) -> np.ndarray:
+        values = _distinct_values(texts)
+        seconds = dates.parse_iso_timestamps(values) or self._parse_dates(values, piece)
+        if len(values) == len(texts):
+            return np.array(seconds, float)
+        by_text = dict(zip(values, seconds, strict=True))
+        return np.array([by_text.get(text, math.nan) for text in texts], float)
+
+    def _parse_dates(self, texts: Sequence[str], piece: TableChunk) -> list[float]:
+        if self.date_order is None and dates.may_begin_with_year(texts):
+            raise ValueError(f"expected years of four digits, as the day may be last; got {format_value(texts[0])}")
+        self.date_order = self.date_order or dates.detect_order(texts)
+        seconds = []
+        for text in texts:
+            time = dates.parse_timestamp(text, self.date_order)
+            if time is None and piece.has_serial_dates:
+                time = dates.parse_serial(text)
+            if time is None:
+                raise ValueError(f"expected a date as 2024-01-31; got {format_value(text)}")
+            seconds.append(time)
+        return seconds
 
     def _encode_texts(self, texts: Sequence[str], no_text: frozenset[str]) -> np.ndarray:
         for text in dict.fromkeys(texts):
@@ -106,12 +142,19 @@ def infer_column_kind(cells: Cells) -> ColumnKind | None:
     """Return the kind of most distinct values: one stray cell must not turn all numbers into texts."""
     if not isinstance(cells, Sequence):
         return None if all(map(math.isnan, cells)) else "number"
-    texts = [text for text in dict.fromkeys(cells) if text.lower() not in MISSING_NUMBER]
+    if isinstance(cells, ParsedTexts) and cells.numbers is not None and np.isfinite(cells.numbers).any():
+        return "number"
+    texts = _distinct_values(cells)
+    texts = texts[:: 1 + len(texts) // _MAX_SAMPLE]
     if 2 * sum(map(is_number, texts)) > len(texts):
         return "number"
-    if 2 * sum(map(is_date, texts)) > len(texts):
+    if 2 * sum(map(dates.is_date, texts)) > len(texts):
         return "date"
     return "text" if texts else None
+
+
+def _distinct_values(texts: Sequence[str]) -> list[str]:
+    return [text for text in dict.fromkeys(texts) if text.lower() not in MISSING_NUMBER]
 
 
 def store_rows(

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import io
 from collections.abc import Iterable, Mapping
-from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -52,17 +51,10 @@ def _import_pandas() -> Any:
 
 
 def write_parquet(path: Path, text: str, texts: Iterable[str] = ()) -> None:
-    """Write a CSV table as a Parquet file with typed numbers, booleans and missing values; `texts` stay text.
+    """Write a CSV table as a Parquet file with typed numbers, booleans and missing values; `texts` stay text."""
+    import pyarrow as pa
+    from pyarrow import csv, parquet
 
-    Without pyarrow, an existing Parquet file is removed so that it is not mistaken for the current table.
-    """
-    try:
-        import pyarrow as pa
-        from pyarrow import csv, parquet
-    except ModuleNotFoundError:
-        with suppress(FileNotFoundError):
-            path.unlink()
-        return
     types = {name: pa.type_for_alias(alias) for name, alias in COLUMN_TYPES.items()} | dict.fromkeys(texts, pa.string())
     table = csv.read_csv(
         io.BytesIO(text.encode("utf-8")),

@@ -26,6 +26,7 @@ from psgdsim.scenario.disturbances.availability.rows import (
     build_trace,
     parse_count,
     parse_event,
+    require_counts,
     unit_text,
 )
 from psgdsim.scenario.disturbances.link_rows import MAX_NBYTES, MAX_ROWS
@@ -103,6 +104,8 @@ def _read_plain_table(text: str, path: str, unit: str | None) -> AvailabilityTra
     form, units, parsed = parse_one_of(text, forms, MAX_ROWS, path)
     fields = [_FIELDS.get(column.name, column.name) for column in forms[form]]
     cells = [{"place": f"{path}:{line}", **dict(zip(fields, values, strict=True))} for line, values in parsed]
+    if COUNT_COLUMN in forms[form]:
+        require_counts(cells, path)
     is_assumed = unit is None and units[0] == forms[form][0].unit
     trace = build_trace(cells, form, unit_text(units[0], is_assumed=is_assumed))
     return trace._replace(is_recording=form == _BAMBOO)

@@ -25,6 +25,7 @@ from psgdsim.scenario.disturbances.availability.rows import (
     AvailabilityRow,
     AvailabilityTrace,
     build_trace,
+    require_counts,
     unit_text,
 )
 
@@ -133,6 +134,7 @@ def read_records(records: TraceRecords, path: str, unit: str | None, selection: 
     if "start" in chosen:
         trace = _read_outages(records, choices, unit_note)
     elif "count" in chosen:
+        require_counts(records.rows, path)
         trace = _read_counts(records, choices, unit_note)
     else:
         trace = _read_events(records, choices, unit_note)

@@ -69,15 +69,15 @@ def read_outages(options: AvailabilityOptions, world_size: int) -> LoadedTrace:
         down = slots.down_intervals(switches, size)
     except ValueError as error:
         raise ValueError(f"path: {error}") from None
-    first, end = (rows[0].time, rows[-1].time + trace.last_for) if rows else (0.0, 0.0)
-    if offset and offset >= end:
+    first, end = (rows[0].time, rows[-1].time + trace.last_for) if rows else (0.0, offset)
+    if rows and offset and offset >= end:
         raise ValueError(f"offset: expected less than the trace's length, {time_text(end)}; got {time_text(offset)}")
     shifted = [
         [(since(offset, max(offset, a)), _seconds_since(offset, b)) for a, b in periods if b > offset]
         for periods in down
     ]
     spans = [shifted[rank // options.workers_per_machine] for rank in range(world_size)]
-    ends_run = trace.is_recording and end > 0
+    ends_run = trace.is_recording and end > offset
     lines = [
         f"{trace.form}; {time_text(end)} long"
         + (f"; the first row is at {time_text(first)} (see from_first_row)" if first else "")
@@ -98,7 +98,7 @@ def _map_to_slots(
 ) -> tuple[Iterable[slots.SlotSwitch], str]:
     """Return the switches of the run's slots, and the rule that was applied."""
     if not rows:
-        return (), "the file has no rows"
+        return (), "the file has no rows, so no worker is ever interrupted"
     if not rows[0].event:
         rule = f"up to {max(row.number for row in rows)} machines, for {size} in the run; the highest ranks leave first"
         return slots.switches_from_counts(rows, size), rule

@@ -65,7 +65,7 @@ class TraceRecords(NamedTuple):
         rows = [
             row for row, cell in zip(self.rows, cells, strict=True) if normalise_cell(cell) == normalise_cell(value)
         ]
-        if not rows:
+        if cells and not rows:
             has_zeros = value.isdigit() and any(cell.strip().lstrip("0") == value for cell in cells)
             advice = "; quote a number with leading zeros" if has_zeros else ""
             raise ValueError(

@@ -55,6 +55,9 @@ class AvailabilityTrace(NamedTuple):
 
 
 _PLAIN_NUMBER: Final = re.compile(r"\d+(\.\d+)?( [a-z]+)?")
+_RECENT_SERIALS: Final = (36526, 51136)
+"""The years 2000 to 2039, in the days that spreadsheets count."""
+
 _EVENTS: Final = {
     **dict.fromkeys(("1", "1.0", "true", "yes", "up", "on"), "up"),
     **dict.fromkeys(("0", "0.0", "false", "no", "down", "off"), "down"),
@@ -75,6 +78,15 @@ def parse_count(cell: object) -> int:
     if not (match := re.fullmatch(r"(\d+)(\.0+)?", str(cell))):
         raise ValueError(f"expected a number of machines, such as 16; got {format_value(cell)}")
     return int(match[1])
+
+
+def require_counts(rows: Sequence[object], path: str) -> None:
+    """Raise `ValueError` for counts without rows; unlike outages or events, they then say nothing."""
+    if not rows:
+        raise ValueError(
+            f"{path}: expected a count of machines below the header; there is none: if none was ever lost, write "
+            "their number for the time 0"
+        )
 
 
 def unit_text(unit: str, *, is_assumed: bool) -> str:
@@ -116,11 +128,28 @@ def build_trace(cells: Sequence[dict[str, Any]], form: str, unit: str, order: st
         raise ValueError(
             f"{odd['place']}: time: expected a number, as in the first row; got {format_value(odd['time'])}"
         )
-    return AvailabilityTrace([AvailabilityRow(**fields) for fields in cells], f"{form}, {unit}")
+    rows = [AvailabilityRow(**fields) for fields in cells]
+    if unit == unit_text("s", is_assumed=True):
+        _refuse_serial_dates(rows)
+    return AvailabilityTrace(rows, f"{form}, {unit}")
+
+
+def _refuse_serial_dates(rows: Sequence[AvailabilityRow]) -> None:
+    """Refuse times without a unit that may all be a spreadsheet's dates: days since 1900, and parts of a day."""
+    are_serials = all(_RECENT_SERIALS[0] <= row.time < _RECENT_SERIALS[1] for row in rows)
+    if are_serials and (row := next((row for row in rows if row.time % 1), None)):
+        raise ValueError(
+            f"{row.place}: time: expected a time that can be read in one way; got {row.time}, which may be a date of a "
+            "spreadsheet: for dates, set time_unit: d and from_first_row: true; for seconds, set time_unit: s"
+        )
 
 
 def _parse_dated_rows(cells: Sequence[dict[str, Any]], usual_order: str | None) -> Iterator[AvailabilityRow]:
     texts = [str(fields["time"]).removesuffix(" UTC") for fields in cells]
+    if dates.may_begin_with_year(texts):
+        raise ValueError(
+            f"{cells[0]['place']}: time: expected years of four digits, as the day may be last; got {texts[0]!r}"
+        )
     order = dates.detect_order(texts) or usual_order
     for fields, text in zip(cells, texts, strict=True):
         if not dates.is_date(text) or (time := dates.parse_timestamp(text, order)) is None:
