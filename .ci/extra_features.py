@@ -75,20 +75,7 @@ def _notebooks() -> None:
 
 
 def _xlsx() -> None:
-    import openpyxl
-
-    workbook = openpyxl.Workbook()
-    for row in [list(TABLE), *zip(*TABLE.values(), strict=True)]:
-        workbook.active.append(row)
-    workbook.save("table.xlsx")
-    _train(data={"kind": "table", "path": "table.xlsx", "target": "label"})
-
-
-def _parquet() -> None:
-    import pyarrow.parquet
-
-    pyarrow.parquet.write_table(pyarrow.table(TABLE), "table.parquet")
-    _train(data={"kind": "table", "path": "table.parquet", "target": "label"})
+    _train(data={"kind": "table", "path": str(Path(__file__).with_name("table.xlsx")), "target": "label"})
 
 
 def _dask() -> None:
@@ -163,7 +150,6 @@ FEATURES = {
     "notebook": _notebook,
     "notebooks": _notebooks,
     "pandas": lambda: _train().to_pandas(),
-    "parquet": _parquet,
     "privacy": _privacy,
     # Only imported: Ray's head node asks cloud metadata services where it runs.
     "ray": lambda: importlib.import_module("ray.util.scheduling_strategies").NodeAffinitySchedulingStrategy,

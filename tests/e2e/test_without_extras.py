@@ -67,7 +67,6 @@ NEEDING_AN_EXTRA = {
     "sweep s.yaml --executor dask --out dask": "dask",
     "run s.yaml --mode real --hosts ray": "ray",
     "check s.yaml --set codec={kind:_compressed,_codec:_{kind:_identity}}": "zstd",
-    "check s.yaml --set data={kind:_table,_path:_t.parquet}": "parquet",
     "check s.yaml --set data={kind:_table,_path:_t.xlsx}": "xlsx",
     "check s.yaml --set data={kind:_text,_tokenizer:_s.yaml}": "tokenizers",
 }
@@ -124,7 +123,6 @@ def test_commands_work_or_name_their_extra(tmp_path):
     hidden.mkdir()
     (hidden / "sitecustomize.py").write_text(HIDING.format(_modules_of_extras()))
     (tmp_path / "s.yaml").write_text(SCENARIO)
-    (tmp_path / "t.parquet").write_bytes(b"PAR1" + bytes(16) + b"PAR1")
     openpyxl.Workbook().save(tmp_path / "t.xlsx")
     working = [*WORKING, *(f"{command} --help" for command in sorted(WAITING))]
     ended = subprocess.run(

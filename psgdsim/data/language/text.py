@@ -12,15 +12,16 @@ from typing import Annotated, Any, Final
 from pydantic import Field
 
 from psgdsim.base import rng
-from psgdsim.base.errors import DatasetError
+from psgdsim.base.errors import DatasetError, format_list, format_value
 from psgdsim.base.io.files import WINDOWS_1252
 from psgdsim.base.lazy import np
 from psgdsim.base.parts.aliases import also_called
 from psgdsim.base.parts.settings import ColumnName, DataPath
-from psgdsim.base.tables.cells import TableReadOptions, as_texts, columns_from_values
+from psgdsim.base.tables.cells import MISSING_NUMBER, Cells, TableReadOptions, as_texts, columns_from_values, is_number
+from psgdsim.base.tables.dates import is_date
 from psgdsim.base.tables.formats import binary_format_name
 from psgdsim.base.tables.lines import TextFileLines, decompressed_head, head_text
-from psgdsim.base.tables.reading import read_texts
+from psgdsim.base.tables.reading import read_chunks, read_texts
 from psgdsim.data.base import Dataset, DatasetPart, register_dataset
 from psgdsim.data.blocks.partition import NUM_PSEUDO_CLASSES
 from psgdsim.data.language.messages import content_to_text, parse_messages
@@ -38,6 +39,9 @@ PIECE_NBYTES: Final = 2**22
 
 _BINARY_TABLES: Final = frozenset({".arrow", ".parquet", ".feather", ".xlsx"})
 _TEXT_TABLES: Final = frozenset({".csv", ".tsv", ".json", ".jsonl", ".ndjson"})
+
+_NUM_TRIAL_CELLS: Final = 100
+"""The first cells of a column, which show whether it has texts."""
 
 GENERATED_NBYTES: Final = 300_000
 """The approximate length of the synthetic text [byte]."""
@@ -75,7 +79,7 @@ def text(
         context: tokens per row.
         test_share: share of the rows that is for testing, unless the data has a test split.
         column: where `path` is a table, such as a Parquet file or a folder that Hugging Face's `datasets` has saved,
-            the column with the texts.
+            the column with the texts; null for the one named `text`, or the only one with texts.
         tokenizer: a model's name on the Hugging Face hub, its folder, or its `tokenizer.json`; null for bytes.
             `auto` is the tokenizer of a pretrained model, and otherwise bytes.
         stream: whether to read rows only when a step needs them; null if they would take more than 1 GiB.
@@ -97,14 +101,17 @@ def text(
             vocabulary = Vocabulary(tokenizer, source)
             num_tokens, token = vocabulary.size, end_of_text if isinstance(end_of_text, str) else None
             end = None if end_of_text is False else vocabulary.end_of_text(token)
+            options = TableReadOptions(header=header, quoting=quoting, keeps_values=not raw_cells)
+            chosen = column
+            if path is not None and column is None and _is_table(Path(path), tokenizer):
+                chosen = _choose_column(path, options, source)
             train: _Texts
             if path is None:
                 train, test = [_story_documents(is_one_per_story=end is not None)], _Texts()
-            elif column is None:
+            elif chosen is None:
                 train, test = _texts_from_files(path, test_path, tokenizer, source)
             else:
-                options = TableReadOptions(header=header, quoting=quoting, keeps_values=not raw_cells)
-                train, test = _texts_from_column(path, test_path, column, source, options)
+                train, test = _texts_from_column(path, test_path, chosen, source, options)
             (tokens, ends), (held_out, _) = (_tokenize_texts(texts, vocabulary, end) for texts in (train, test))
         except ValueError as error:
             raise DatasetError(f"data text: {error}") from None
@@ -115,7 +122,7 @@ def text(
         if test:
             rows = cut_into_rows(held_out, context, 0, num_tokens, "text", stream=stream)
             data = replace(data, test_inputs=rows.train_inputs, test_targets=rows.train_targets)
-        source.inputs = [] if column is None else [column]
+        source.inputs = [] if chosen is None else [chosen]
         source.target = f"the next of {num_tokens:,} tokens ({tokenizer or 'bytes'})"
         groups = _row_groups(len(data.train_inputs), context, ends)
         return replace(data, train_groups=groups, source=None if path is None else source, tokenizer=tokenizer)
@@ -160,6 +167,53 @@ def _story_documents(*, is_one_per_story: bool) -> list[list[str]]:
     return [[story] for story in whole.splitlines()] if is_one_per_story else [[whole]]
 
 
+def _is_table(path: Path, tokenizer: str | None) -> bool:
+    """Return whether a file, or the files in a folder, are tables; raise `ValueError` for tables beside texts."""
+    files = list_data_files(path, DataProvenance()) if path.is_dir() else [path]
+    files = [file for file in files if not _is_tokenizer(file, tokenizer)]
+    suffixes = {file: Path(COMPRESSION_SUFFIX.sub("", file.name)).suffix.lower() for file in files}
+    if _BINARY_TABLES.intersection(suffixes.values()):
+        return True
+    tables = [file for file in files if suffixes[file] in _TEXT_TABLES]
+    if not tables:
+        return False
+    others = (file for file in files if suffixes[file] not in _TEXT_TABLES and not is_documentation(file))
+    if plain := next((file for file in others if not _binary_kind(file)), None):
+        raise ValueError(
+            f"{path}: expected plain texts or tables; got both, such as {plain.name} and {tables[0].name}: write "
+            "`column: text` with the tables' title for the texts in them, or move the tables out of the folder"
+        )
+    return True
+
+
+def _is_tokenizer(file: Path, tokenizer: str | None) -> bool:
+    return tokenizer is not None and file.resolve() == Path(tokenizer).resolve()
+
+
+def _choose_column(path: str, options: TableReadOptions, source: DataProvenance) -> str:
+    """Return the column of a table that is named `text`, or else the only one with texts."""
+    file = find_tables(path, None, DataProvenance()).train[0]
+    options = replace(options, parts=file.parts, keeps_values=False)
+    titles = next(read_chunks(file.path, lambda _: False, options)).columns
+    names = [name for name in titles if name.lower() == "text"]
+    if not names:
+        columns = next(read_chunks(file.path, bool, options)).columns
+        names = [name for name, cells in columns.items() if _has_words(cells)]
+    if len(names) != 1:
+        got = f"texts in {format_list(names)}" if names else f"none in {format_list(list(titles))}"
+        raise ValueError(
+            f"{file}: expected one column of texts; got {got}: write `column: {(names or [*titles])[0]}`, or another "
+            "title; to read the file with its syntax, end its name with .txt"
+        )
+    source.guess(f"the texts are in the column {format_value(names[0])}")
+    return names[0]
+
+
+def _has_words(cells: Cells) -> bool:
+    texts = itertools.islice(filter(None, as_texts(cells)), _NUM_TRIAL_CELLS)
+    return any(not (is_number(cell) or is_date(cell) or cell.lower() in MISSING_NUMBER) for cell in texts)
+
+
 def _texts_from_column(
     path: str, test_path: str | None, column: str, source: DataProvenance, options: TableReadOptions
 ) -> tuple[_Texts, _Texts]:
@@ -199,6 +253,8 @@ def _texts_from_files(
     """Return the text of each file to train on, and of each to test with."""
     splits = _text_files(Path(path), tokenizer, source)
     if test_path is not None:
+        if _is_table(Path(test_path), tokenizer):
+            raise ValueError(f"{test_path}: expected plain text, as in {path}; got a table")
         splits = splits.with_test_files(_text_files(Path(test_path), tokenizer, source), source)
     elif Path(path).is_file():
         warn_of_test_file(Path(path), source)
@@ -208,16 +264,12 @@ def _texts_from_files(
 
 def _text_files(path: Path, tokenizer: str | None, source: DataProvenance) -> FileSplits[Path]:
     files = list_data_files(path, source) if path.is_dir() else [path]
-    suffixes = {file: Path(COMPRESSION_SUFFIX.sub("", file.name)).suffix.lower() for file in files}
-    if _BINARY_TABLES & {*suffixes.values()}:
-        raise ValueError(f"{path}: this is a table: expected a column, such as `column: text`")
     if not path.is_dir():
         if name := _binary_kind(path):
             raise ValueError(f"{path}: expected a text; got {name}")
         splits = FileSplits(files)
     else:
-        tokenizer_path = None if tokenizer is None else Path(tokenizer).resolve()
-        texts = [file for file in files if not _binary_kind(file) and file.resolve() != tokenizer_path]
+        texts = [file for file in files if not _binary_kind(file) and not _is_tokenizer(file, tokenizer)]
         source.skip("not a text", sorted(set(files) - set(texts)))
         if not texts:
             raise ValueError(f"{path}: expected a text file, or a folder with some; the folder has none")
@@ -225,8 +277,6 @@ def _text_files(path: Path, tokenizer: str | None, source: DataProvenance) -> Fi
         if splits.held_out and (samples := [file for file in splits.train if not is_documentation(file)]):
             source.skip("in no split", [file for file in splits.train if is_documentation(file)])
             splits.train = samples
-    if table := next((file for file in splits.train if suffixes[file] in _TEXT_TABLES), None):
-        source.warn("suspect-data", f"{table} is read as plain text, with its syntax: for the texts in it, set column")
     return splits
 
 

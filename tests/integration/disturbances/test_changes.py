@@ -102,7 +102,7 @@ def test_a_latency_trace_holds_for_messages_that_start_later():
             ":3: time: expected times in order; got 1 s after 2 s",
         ),
         ("time,link,bandwidth\n1 s,hots0.*,3 Mbit/s\n", "path: no link is called 'hots0.*'; did you mean 'host0.*'"),
-        (b"time,link,bandwidth\n1 s,\xff,3 Mbit/s\n", "expected text in UTF-8"),
+        (b"time,link,bandwidth\n1 s,\x81,3 Mbit/s\n", "expected text in UTF-8"),
     ],
 )
 def test_a_bad_trace_file_is_one_clear_error(text, message, tmp_path):

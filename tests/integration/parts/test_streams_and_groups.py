@@ -50,7 +50,7 @@ def test_a_large_text_is_read_in_pieces(tmp_path, monkeypatch):
     (tmp_path / "text").write_bytes(("\ufeff" + "grüße\r\n" * 3).encode())
     rows = data.text(str(tmp_path), context=8, test_share=0, stream=True).load(0).train_inputs
     assert rows[:].astype(np.uint8).tobytes().decode() == "grüße\n" * 2
-    (tmp_path / "text").write_bytes("viele grüße".encode("latin-1"))
+    (tmp_path / "text").write_bytes("schöne ".encode() + "grüße".encode("latin-1"))
     with pytest.raises(DatasetError, match="expected text in UTF-8; got the byte 0xfc"):
         data.text(str(tmp_path)).load(0)
 

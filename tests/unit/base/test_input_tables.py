@@ -49,7 +49,10 @@ FORMS = {
     "mark of UTF-8": TEXT.encode("utf-8-sig"),
     "UTF-16": TEXT.encode("utf-16"),
     "UTF-16, big end first": b"\xfe\xff" + TEXT.encode("utf-16-be"),
-    "UTF-16 without a mark": TEXT.encode("utf-16-le"),
+    "Windows-1252": TEXT.replace("0 s", "0 µs").encode("cp1252"),
+    "a row of units": 'time,link,bandwidth (Mbit/s)\n[ms],-,Mbit/s\n0,*,1\n1500,"a, b",2.5\n',
+    "full-width brackets": 'time \uff08ms\uff09,link,bandwidth\n0,*,1M\n1500,"a, b",2.5M\n',
+    "a row of totals": TEXT + "Total,,3.5 Mbit/s\n",
     "Windows lines": TEXT.replace("\n", "\r\n"),
     "old Mac lines": TEXT.replace("\n", "\r"),
     "no last line end": TEXT.rstrip("\n"),
@@ -107,9 +110,11 @@ def test_a_mark_within_a_name_begins_no_comment(tmp_path):
         ('time,link,bandwidth\n0 s,"a,1G\n', "unexpected end of data"),
         ("time,link,bandwidth\n" + "0 s,*,1G\n" * 101, "1: expected at most 100 rows; there are more"),
         (
-            b"time,link,bandwidth\n5 \xb5s,*,1G\n",
-            "2:3: expected text in UTF-8; got the byte 0xb5: save the file as UTF-8",
+            b"time,link,bandwidth\n4 \xc2\xb5s,*,1G\n5 \xb5s,*,1G\n",
+            "3:3: expected text in UTF-8; got the byte 0xb5: save the file as UTF-8",
         ),
+        (TEXT.encode("utf-16-le"), "1:2: .* UTF-16 without a byte order mark, save it as UTF-8"),
+        ("time (s),link,bandwidth\nms,,\n0,*,1G\n", "2: time: expected a time"),
     ],
 )
 def test_malformed_table_is_refused(text, message, tmp_path):

@@ -53,7 +53,7 @@ def test_the_same_table_in_many_formats(content, read):
     assert (data.train_inputs.tolist(), data.train_targets.tolist()) == ([[-1, 1], [1, -1]], [0, 1])
 
 
-def test_excel_workbook_loads_and_requires_openpyxl(read, tmp_path, monkeypatch):
+def test_excel_workbook_loads_and_names_its_extra(read, tmp_path, monkeypatch):
     book = openpyxl.Workbook()
     for row in [
         ["Sales"],
@@ -66,8 +66,8 @@ def test_excel_workbook_loads_and_requires_openpyxl(read, tmp_path, monkeypatch)
         book.active.append([None, *row] if row == ["Sales"] else row)
     book.save(tmp_path / "a")
     assert read(None).train_inputs.tolist() == [[-1, 1], [1, -1]]
-    monkeypatch.setitem(sys.modules, "openpyxl", None)
-    with pytest.raises(DatasetError, match=r' install .*"openpyxl>=[\d.]+" -r '):
+    monkeypatch.setitem(sys.modules, "python_calamine", None)
+    with pytest.raises(DatasetError, match=r' install .*"python-calamine>=[\d.]+" -r '):
         read(None)
 
 

@@ -57,14 +57,8 @@ def test_a_sweep_is_a_data_frame(tmp_path: Path) -> None:
     assert frame.error.isna().tolist() == [True, False]
 
 
-def test_missing_pandas_is_an_error_and_missing_pyarrow_skips_parquet(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    write_parquet(tmp_path / "a.parquet", TABLE)
-    for module in ("pandas", "pyarrow"):
-        monkeypatch.setitem(sys.modules, module, None)
+def test_missing_pandas_is_an_error(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(sys.modules, "pandas", None)
     (tmp_path / "evals.csv").write_text("time,step,train_loss,test_loss,test_accuracy\n0.5,1,,,\n")
     with pytest.raises(PsgdsimError, match=r'^to_pandas needs pandas: .* install .*"pandas>=[\d.]+" -r '):
         psgdsim.RunResult(tmp_path, {}).to_pandas()
-    write_parquet(tmp_path / "a.parquet", TABLE)
-    assert not (tmp_path / "a.parquet").exists()

@@ -47,10 +47,10 @@ def late_for_test(codecs: list[Codec], pause: Annotated[Duration, Field(gt=0)] =
     return identity()
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "cp1252"])
 def test_a_file_as_editors_save_it(tmp_path: Path, encoding: str) -> None:
     path = tmp_path / "case.yaml"
-    path.write_bytes(EXAMPLE.replace("\n", "\r\n").encode(encoding))
+    path.write_bytes(f"# Köln\n{EXAMPLE}".replace("\n", "\r\n").encode(encoding))
     assert load(path) == loads(EXAMPLE)
 
 

@@ -61,7 +61,6 @@ def edge(**attributes):
         ("", ":1: expected XML: no element found"),
         ("<html/>", ":1: expected the element graphml; got 'html'"),
         ("<graphml>" + "<a>" * 40, "expected at most 32 levels of elements; got more"),
-        ('<?xml version="1.0" encoding="utf-7"?><graphml/>', ":1: encoding: expected one of utf-8, .*; got 'utf-7'"),
         (graphml(TWO, [edge(bandwidth="&b;")], head=BOMB), ":1: expected no document type, .*; got <!DOCTYPE g>"),
         (graphml(TWO, [A_TO_B], head='<!DOCTYPE graphml SYSTEM "file:///etc/passwd">'), "expected no document type"),
         (graphml(TWO, [A_TO_B], head=BOMB).encode("utf-16"), "expected no document type"),
@@ -89,7 +88,7 @@ def test_graphml_that_is_refused(text, message, tmp_path):
         ("a,a,1 Gbit/s,0 s", ":1: a to a: expected two different ends; got 'a' twice"),
         ("a,b,null,0 s\nc,d,null,0 s", ": expected a route between all hosts; got none from 'a' to 'c'"),
         ("# nothing", ":1: expected the header 'src,dst'; got an empty table"),
-        (b"a,b,1 Gbit/s,50 \xb5s", ":1:17: expected text in UTF-8"),
+        (b"a,b,1 Gbit/s,50 \x81s", ":1:17: expected text in UTF-8"),
     ],
 )
 def test_edge_lists_that_are_refused(text, message, tmp_path):

@@ -1,4 +1,4 @@
-name: bröken
+name: brken
 world_size: 4
 model: {kind: softmax_regression}
 data: {kind: digits}
