@@ -8,6 +8,7 @@ import os
 import subprocess
 import sys
 import threading
+import zipfile
 from pathlib import Path
 from typing import Any
 
@@ -75,7 +76,23 @@ def _notebooks() -> None:
 
 
 def _xlsx() -> None:
-    _train(data={"kind": "table", "path": str(Path(__file__).with_name("table.xlsx")), "target": "label"})
+    """Write the least that a workbook has: the extra only reads them."""
+    rows = (
+        "".join(f'<c t="inlineStr"><is><t>{cell}</t></is></c>' for cell in row)
+        for row in [list(TABLE), *zip(*TABLE.values(), strict=True)]
+    )
+    parts = {
+        "_rels/.rels": '<Relationships><Relationship Id="a" Type="x/relationships/officeDocument" '
+        'Target="xl/workbook.xml"/></Relationships>',
+        "xl/workbook.xml": '<workbook xmlns:r="r"><sheets><sheet name="a" r:id="a"/></sheets></workbook>',
+        "xl/_rels/workbook.xml.rels": '<Relationships><Relationship Id="a" Type="x/relationships/worksheet" '
+        'Target="worksheets/a.xml"/></Relationships>',
+        "xl/worksheets/a.xml": f"<worksheet><sheetData><row>{'</row><row>'.join(rows)}</row></sheetData></worksheet>",
+    }
+    with zipfile.ZipFile("table.xlsx", "w") as archive:
+        for name, content in parts.items():
+            archive.writestr(name, content)
+    _train(data={"kind": "table", "path": "table.xlsx", "target": "label"})
 
 
 def _dask() -> None:

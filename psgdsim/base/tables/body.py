@@ -5,14 +5,21 @@ from __future__ import annotations
 import collections
 import contextlib
 import itertools
-import re
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Final, TypeVar
 
 from psgdsim.base.lazy import np
 from psgdsim.base.system.limits import address_limit, num_cores
-from psgdsim.base.tables.buffers import characters, from_mask, import_pyarrow, to_mask, to_numpy, with_characters
+from psgdsim.base.tables.buffers import (
+    characters,
+    from_mask,
+    from_texts,
+    import_pyarrow,
+    to_mask,
+    to_numpy,
+    with_characters,
+)
 from psgdsim.base.tables.cells import (
     MISSING_TEXT,
     TOTAL_LABELS,
@@ -88,9 +95,12 @@ def marked_digits(column: Any) -> list[str]:
 def is_one_of(column: Any, texts: Collection[str], *, ignores_case: bool = False) -> np.ndarray:
     """Return whether each cell is one of some texts, but for surrounding blanks."""
     compute = import_pyarrow().compute
-    pattern = f"^(?:{'|'.join(map(re.escape, texts))})$"
-    trimmed = compute.utf8_trim_whitespace(column)
-    return to_mask(compute.match_substring_regex(trimmed, pattern, ignore_case=ignores_case))
+    cells = compute.utf8_trim_whitespace(column)
+    wanted = from_texts(list(texts))
+    if ignores_case:
+        cells = compute.utf8_lower(cells)
+        wanted = compute.utf8_lower(wanted)
+    return to_mask(compute.is_in(cells, wanted))
 
 
 def _data_rows(

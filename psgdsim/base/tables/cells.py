@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 from psgdsim.base.errors import format_value
 from psgdsim.base.lazy import np
-from psgdsim.base.tables.buffers import from_mask, to_numpy
+from psgdsim.base.tables.buffers import from_mask, import_pyarrow, to_mask, to_numpy
 from psgdsim.base.tables.number_formats import normalize_number
 
 CHUNK_NBYTES: Final = 2**22
@@ -45,6 +45,8 @@ MISSING_NUMBER: Final = MISSING_TEXT | {
 _MAX_NUMBER_LENGTH: Final = 400
 """The maximum length of a numeric cell [character]."""
 
+_ISO_DATE: Final = r"^\d{4}-\d\d-\d\d([ T]\d\d:\d\d(:\d\d(\.\d{1,6})?)?)?$"
+
 _SYMBOLS: Final = str.maketrans("\u2212\u2019", "-'", "$€£¥%")
 _NEGATIVE: Final = re.compile(r"\((.+)\)|(.+)-")
 """A negative number in accounting notation: `(5)` or `5-`."""
@@ -70,6 +72,14 @@ class ParsedTexts(Sequence[str]):
         encoded = self._array.dictionary_encode()
         texts = encoded.dictionary.to_pylist()
         return texts if self._keeps_blanks else list(map(str.strip, texts)), to_numpy(encoded.indices, "int32")
+
+    def iso_seconds(self) -> np.ndarray:
+        """Return the time since 1970 [s] of each ISO date without a zone, and NaN for other cells."""
+        is_iso = to_mask(import_pyarrow().compute.match_substring_regex(self._array, _ISO_DATE))
+        seconds = np.full(len(self), np.nan)
+        with contextlib.suppress(ValueError):  # no such day
+            seconds[is_iso] = to_numpy(self._array.filter(from_mask(is_iso)).cast("timestamp[us]"), "int64") / 1e6
+        return seconds
 
     def where(self, mask: np.ndarray) -> ParsedTexts:
         """Return the rows in a mask."""

@@ -77,7 +77,7 @@ class BlockParser:
         if num_missing > 0:
             return str(row.text + self.separator * num_missing)
         kept, *extra = row.text.rsplit(self.separator, -num_missing)
-        if any(cell.strip() not in ("", '""') for cell in extra):
+        if any(cell.strip('" \t') for cell in extra):
             raise self._too_many_cells(block, row.number - 1, row.actual_columns)
         return kept or " "  # pyarrow skips an empty line
 

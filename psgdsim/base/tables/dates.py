@@ -52,8 +52,6 @@ _SHORT_DATE: Final = re.compile(r"([0-3]\d)[-/.](?:0[1-9]|1[0-2]|[A-Za-z]{3})[-/
 _FIRST_SHORT_YEAR: Final = 1950
 """A year of two digits is one of the hundred from this one."""
 
-_EPOCH: Final = datetime(1970, 1, 1)
-
 _SERIAL: Final = re.compile(r"\d{5}([.,]\d+)?")
 _SERIAL_OF_EPOCH: Final = 25569
 _SERIALS: Final = range(10959, 73051)
@@ -83,14 +81,6 @@ def parse_serial(text: str) -> float | None:
     if not _SERIAL.fullmatch(text) or int(text[:5]) not in _SERIALS:
         return None
     return float(round((float(text.replace(",", ".")) - _SERIAL_OF_EPOCH) * 86400))
-
-
-def parse_iso_timestamps(texts: Sequence[str]) -> list[float] | None:
-    """Return `parse_timestamp` of each text, several times as fast, if all are ISO dates without a zone."""
-    try:
-        return [(moment - _EPOCH).total_seconds() for moment in map(datetime.fromisoformat, texts)]
-    except (ValueError, TypeError):
-        return None
 
 
 def parse_timestamp(text: str, order: str | None = None) -> float | None:

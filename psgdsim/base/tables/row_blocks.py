@@ -63,13 +63,11 @@ class _RowCutter:
         has_wide_comments = rules.has_comments and not rules.keeps_blanks
         comment = r"(?:# |```)[^\n]*+\n" if has_wide_comments else rf"(?=# |```)[^{sep}\n]*+\n"
         at_cell_start = rf"(?<![^{sep}\n])"
-        if not rules.has_quotes:
-            plain_row = r"[^\n]*+\n"
-        elif self._is_aligned:  # blanks between quotes must survive
-            plain_row = r'[^"\n]*+\n'
-        else:
-            plain_row = rf'(?:[^"\n]*+{at_cell_start}{_QUOTED}(?=[{sep}\n]))*+[^"\n]*+\n'
-        self._plain_rows = re.compile(rf"(?:(?!{comment}){plain_row})*+")
+        # A quote is plain if it encloses a whole cell. Among aligned cells none is: its blanks must survive.
+        quoted_cell = _NEVER if self._is_aligned else rf"{at_cell_start}{_QUOTED}(?=[{sep}\n])"
+        plain_quote = quoted_cell if rules.has_quotes else '"'
+        self._plain_text = re.compile(rf'[^"]*+(?:{plain_quote}[^"]*+)*+')
+        self._plain_rows = re.compile(rf'(?:(?!{comment})[^"\n]*+(?:{plain_quote}[^"\n]*+)*+\n)*+')
         self._comment = re.compile(comment)
         self._row = re.compile(row_pattern(separator, has_quotes=rules.has_quotes))
         self._unfinished_row = re.compile(rf'(?:{_cell_pattern(separator)}{sep})*+ *+"[^"]*+(?:""[^"]*+)*+\Z')
@@ -77,7 +75,8 @@ class _RowCutter:
 
     def cut(self, text: str) -> tuple[str, str]:
         """Return the whole rows at the beginning of some lines, and the rest."""
-        if not any(sign in text for sign in '"#`'):
+        may_have_comment = any(start[0] in text and f"\n{start}" in f"\n{text}" for start in ("# ", "```"))
+        if not may_have_comment and ('"' not in text or self._plain_text.fullmatch(text)):
             return self._unalign(text), ""
         pieces = []
         position = 0

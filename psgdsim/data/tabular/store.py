@@ -80,7 +80,7 @@ class ColumnEncoder:
         try:
             if self.kind == "number":
                 return as_numbers(cells, piece.decimal_mark)
-            return map_texts(lambda texts: self._encode_dates(texts, piece), cells)
+            return self._encode_dates(cells, piece)
         except ValueError as error:
             if self.is_left_out:
                 return np.full(len(cells), np.nan)
@@ -94,27 +94,26 @@ class ColumnEncoder:
                 return "date"
         return kind
 
-    def _encode_dates(self, texts: Sequence[str], piece: TableChunk) -> np.ndarray:
-        values = _distinct_values(texts)
-        seconds = dates.parse_iso_timestamps(values) or self._parse_dates(values, piece)
-        if len(values) == len(texts):
-            return np.array(seconds, float)
-        by_text = dict(zip(values, seconds, strict=True))
-        return np.array([by_text.get(text, math.nan) for text in texts], float)
+    def _encode_dates(self, cells: Cells, piece: TableChunk) -> np.ndarray:
+        seconds = cells.iso_seconds() if isinstance(cells, ParsedTexts) else np.full(len(cells), np.nan)
+        is_other = np.isnan(seconds)
+        seconds[is_other] = map_texts(lambda texts: self._parse_dates(texts, piece), cells_where(cells, is_other))
+        return seconds
 
-    def _parse_dates(self, texts: Sequence[str], piece: TableChunk) -> list[float]:
-        if self.date_order is None and dates.may_begin_with_year(texts):
-            raise ValueError(f"expected years of four digits, as the day may be last; got {format_value(texts[0])}")
-        self.date_order = self.date_order or dates.detect_order(texts)
-        seconds = []
-        for text in texts:
+    def _parse_dates(self, texts: Sequence[str], piece: TableChunk) -> np.ndarray:
+        values = _distinct_values(texts)
+        if self.date_order is None and dates.may_begin_with_year(values):
+            raise ValueError(f"expected years of four digits, as the day may be last; got {format_value(values[0])}")
+        self.date_order = self.date_order or dates.detect_order(values)
+        seconds = {}
+        for text in values:
             time = dates.parse_timestamp(text, self.date_order)
             if time is None and piece.has_serial_dates:
                 time = dates.parse_serial(text)
             if time is None:
                 raise ValueError(f"expected a date as 2024-01-31; got {format_value(text)}")
-            seconds.append(time)
-        return seconds
+            seconds[text] = time
+        return np.array([seconds.get(text, math.nan) for text in texts], float)
 
     def _encode_texts(self, texts: Sequence[str], no_text: frozenset[str]) -> np.ndarray:
         for text in dict.fromkeys(texts):
