@@ -93,6 +93,11 @@ def large_tables(results):
     assert results["csv"].keys() == {"file_MiB", "psgdsim", "cached", "peer", "imports"}
 
 
+def million_rows(results):
+    assert list(results) == ["numbers", "mixed", "commas"]
+    assert results["mixed"].keys() == {"file_MiB", "psgdsim", "pandas_c", "pandas_pyarrow"}
+
+
 def peers(rows):
     [row] = rows
     assert (row["clients"], len(row["psgdsim_round_s"]), "ratio" in row) == (2, 1, False)
@@ -205,6 +210,7 @@ TINY = {
     "many_cores.py": ("--cores 16 --workers 2", many_cores),
     "many_learners.py": ("methods --workers 40 --steps 2 --only gossip", many_learners),
     "many_ranks.py": ("errors --sizes 20 --methods 'plain ring'", many_ranks),
+    "million_rows.py": ("--rows 100 --repeat 1", million_rows),
     # The gate does not install FedJAX, pfl-research and Flower (3 GB), so only psgdsim's side runs.
     "peers/run.py": ("fedjax --without-peers --clients 2 --pairs 1 --rounds 2", peers),
     "plan_quality.py": ("digits --variant 'local SGD 4' --seeds 1 --rates 1 --target 0.5 --emulate 1", plan_quality),

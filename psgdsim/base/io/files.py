@@ -19,8 +19,8 @@ WINDOWS_1252: Final = "cp1252"
 _CODECS: Final = {"utf_16": "utf-16", "utf_8": "utf-8-sig", "cp1252": WINDOWS_1252}
 """Python's codec for each encoding that is read, the strictest first: nearly any bytes are valid Windows-1252."""
 
-_FIRST_NON_ASCII: Final = re.compile(rb"[\x80-\xff](?:..)*?(?:[\0-\x7f]|.?\Z)", re.DOTALL)
-"""A byte order mark, or the first letters beyond ASCII. The length is even, so no character of UTF-16 is cut."""
+_FIRST_NON_ASCII: Final = re.compile(rb"\A\xff\xfe|\A\xfe\xff|[\x80-\xff]+")
+"""UTF-16's byte order mark, or else the first letters beyond ASCII."""
 
 _COMPRESSION_MAGIC: Final = re.compile(
     rb"(?P<gzip>\x1f\x8b)|(?P<bz2>BZh[1-9]1AY)|(?P<lzma>\xfd7zXZ)|(?P<zip>PK\x03\x04)|(?P<zstd>\x28\xb5\x2f\xfd)"

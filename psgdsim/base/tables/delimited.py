@@ -39,7 +39,7 @@ def read_chunks(path: Path, options: TableReadOptions) -> Iterator[TableChunk]:
         if options.keeps_blanks and not _is_padded(lines, dialect):
             rules = rules._replace(keeps_blanks=True)
         mark = _decimal_mark(read_row_blocks(lines, dialect, rules), dialect, rules, titles, options)
-        if dialect.separator != "," or mark == ",":
+        if (dialect.separator != "," and len(titles) > 1) or mark == ",":
             decimals = ", with decimal commas" if mark == "," else ""
             options.on_guess(f"cells are separated by {dialect.separator!r}{decimals}")
         if lines.encoding == WINDOWS_1252:
@@ -78,6 +78,9 @@ def _dialect_rules(lines: TextFileLines, options: TableReadOptions) -> DialectRu
         is_typed=False,
         has_quotes=options.quoting is not False,
     )
+    first_line = next(iter(lines), "").strip().strip('"')
+    if first_line == options.text or first_line.lower() == "text":  # the only title, so blanks and commas are text
+        return rules._replace(separators=["\t"])
     is_tabbed = not options.quoting and quoting.is_tab_separated(lines)
     if options.quoting or not (is_tabbed or detect_separator(lines, rules)[0] == "\t"):
         return rules

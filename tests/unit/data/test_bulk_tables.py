@@ -1,9 +1,8 @@
-"""pyarrow and the cache give the table that the readers in Python give."""
+"""Odd rows far down give the table that a clean file gives, and so does the cache."""
 
 from __future__ import annotations
 
 import dataclasses
-import json
 import os
 import time
 
@@ -11,41 +10,34 @@ import numpy as np
 import pytest
 
 from psgdsim.base.errors import DatasetError
-from psgdsim.base.tables import bulk, cells, delimited, json_tables
+from psgdsim.base.tables import body, cells, delimited
 from psgdsim.data import table
 from psgdsim.data.reading import cache as table_cache
 from psgdsim.data.tabular.reading import Request, read_table
 
 ROWS = [f"{i * 0.37:.4f},{'ab'[i % 2]} ,{i % 7:03},2024-01-{1 + i % 28:02},{i % 3}" for i in range(120)]
 CSV = "\n".join(["x,word,zip,day,y", *ROWS, ""])
-RECORDS = [
-    {"x": i / 8, "v": [i, 1.5], "w": "ab"[i % 2], "on": i > 5, "day": "2024-01-02", "y": i % 3} for i in range(250)
-]
-LINES = "".join(f"{json.dumps(record)}\n" for record in RECORDS)
+LAST = "5,a,1,2024-01-01,1\n"
+CLEAN = CSV + LAST + ",b,,,2\n" + LAST
 
-REGULAR = {
-    "plain.csv": CSV,
-    "windows.csv": "\ufeff" + CSV.replace("\n", "\r\n"),
-    "titled.csv": "# made by hand\nA table\n\n" + CSV,
-    "missing.csv": CSV + "NA,,,,1\n\n?,b,1,2024-01-01,\n",
-    "quoted.csv": CSV + '"1.5","c, d",1,2024-01-01,1',
-    "german.csv": CSV.replace(",", ";").replace(".", ","),
-    "headless.csv": "\n".join(f"{i},{i % 5},{i % 2}" for i in range(99)),
-    "plain.jsonl": LINES,
-    "missing.jsonl": LINES + '\n{"v": [1, 2], "y": 1, "x": null}',
-}
-IRREGULAR = {
-    "total.csv": CSV + "Total,,,,3\n",
-    "again.csv": CSV + CSV,
-    "comment.csv": CSV + "# the end\n",
-    "blank.csv": CSV + ",,,,\n",
-    "short.csv": CSV + "1,a\n",
-    "money.csv": CSV + "$5,a,1,2024-01-01,1\n",
-    "broken_line.csv": CSV + '1,"a\nb",1,2024-01-01,1\n',
-    "spaced.csv": CSV + '1, "a",1,2024-01-01,1\n',
-    "mac.csv": CSV.replace("\n", "\r"),
-    "new_key.jsonl": LINES + '{"z": 1, "y": 0}\n{"z": 0, "y": 1}\n' * 3,
-    "no_list.jsonl": LINES + '{"y": 0}\n',
+SAME = {
+    "Windows": "\ufeff" + CLEAN.replace("\n", "\r\n"),
+    "Mac": CLEAN.replace("\n", "\r"),
+    "title": "# made by hand\nA table\n\n" + CLEAN,
+    "names of groups": "Inputs,,,When,\n" + CLEAN,
+    "German": CLEAN.replace(",", ";").replace(".", ","),
+    "marks of missing values": CLEAN.replace(",b,,,2", "NA,b, ?,-,2"),
+    "total": CLEAN + "Total,,,,3\n" + "\n" * 999,
+    "header again": CLEAN.replace(LAST, "x,word, zip,day,y\n" + LAST, 1),
+    "comments": CLEAN.replace(LAST, '# so, "far\n' + LAST) + "```\n",
+    "empty rows": CLEAN.replace(LAST, ",,,,\n  \n\n" + LAST),
+    "short row": CLEAN.replace(LAST, "7,a\n" + LAST),
+    "long row": CLEAN.replace(LAST, LAST[:-1] + ',,""\n'),
+    "empty columns": CLEAN.replace("\n", ",,\n"),
+    "money": CLEAN.replace(LAST, "$" + LAST),
+    "quotes": CLEAN.replace(LAST, '"5", "a" ,"1",2024-01-01T00:00Z,"1"\n'),
+    "line breaks": CLEAN.replace(LAST, '5,"a' + "\n" * 999 + '",1,2024-01-01,1\n'),
+    "serial date": CLEAN.replace(LAST, "5,a,1,45292,1\n"),
 }
 
 
@@ -60,30 +52,72 @@ def forbid(monkeypatch, *places):
         monkeypatch.setattr(module, name, lambda *_: pytest.fail("it is parsed"))
 
 
-@pytest.mark.parametrize("name", [*REGULAR, *IRREGULAR])
-def test_pyarrow_gives_the_same_table(name, tmp_path, monkeypatch):
-    (path := tmp_path / name).write_bytes((REGULAR | IRREGULAR)[name].encode())
-    settings = [{}, {"as_text": ("zip",), "target": "y", "predict": "class"}][: 1 + ("zip" in path.read_text())]
-    expected = [facts(path, **options) for options in settings]
-    monkeypatch.setattr(bulk, "MIN_NBYTES", 0)
-    monkeypatch.setattr(cells, "CHUNK_NBYTES", 500)
-    if name in REGULAR:
-        forbid(monkeypatch, (delimited, "rows_to_chunks"), (json_tables, "_records_to_chunks"))
-    for options, (arrays, source) in zip(settings, expected, strict=True):
-        found = facts(path, **options)
-        assert found[1] == source
-        for one, other in zip(found[0], arrays, strict=True):
-            np.testing.assert_allclose(one, other, atol=1e-6)
+@pytest.mark.parametrize(("nbytes", "num_cores"), [(2**22, 1), (500, 1), (500, 3)])
+@pytest.mark.parametrize("name", SAME)
+def test_odd_rows_give_the_clean_table(name, nbytes, num_cores, tmp_path, monkeypatch):
+    (path := tmp_path / "t.csv").write_bytes(CLEAN.encode())
+    expected, _ = facts(path)
+    assert len(expected[1]) + len(expected[3]) == 123
+    monkeypatch.setattr(cells, "CHUNK_NBYTES", nbytes)
+    monkeypatch.setattr(body, "num_cores", lambda: num_cores)
+    path.write_bytes(SAME[name].encode())
+    for one, other in zip(facts(path)[0], expected, strict=True):
+        np.testing.assert_allclose(one, other, atol=1e-6)
 
 
+@pytest.mark.parametrize("nbytes", [2**22, 500])
 @pytest.mark.parametrize(
-    ("end", "message"), [("1,a,1,2024-01-01,1,9\n", "122: expected 5 cells"), ('1,a,1,2024-01-01,"1\n', "122: ")]
+    ("end", "message"),
+    [
+        ("1,a,1,2024-01-01,1,9\n", "122: expected 5 cells, as other rows have; got 6"),
+        ('\n# so\n1,"a\nb",1\n1,a,1,2024-01-01,1,,9\n', "126: expected 5 cells, as other rows have; got 7"),
+        ('1,a,1,2024-01-01,"1\n' + LAST, "122: expected a closing quote"),
+        ('1,"a"b,1,2024-01-01,1\n' + CSV, "122: expected a closing quote"),
+        ("1,a,1,2024-02-30,1\n", "day: expected a date as 2024-01-31; got '2024-02-30'"),
+        ('"1,5",a,1,2024-01-01,1\n', "x: expected numbers with one clear decimal mark; got '1,5'"),
+    ],
 )
-def test_an_error_keeps_its_place(end, message, tmp_path, monkeypatch):
-    monkeypatch.setattr(bulk, "MIN_NBYTES", 0)
+def test_an_error_keeps_its_place(end, message, nbytes, tmp_path, monkeypatch):
+    monkeypatch.setattr(cells, "CHUNK_NBYTES", nbytes)
     (tmp_path / "t.csv").write_text(CSV + end)
     with pytest.raises(DatasetError, match=message):
         facts(tmp_path / "t.csv")
+
+
+def test_a_cell_without_a_title_is_no_empty_column(tmp_path):
+    (tmp_path / "t.csv").write_text(CSV.replace("\n", ",\n") + "1,a,1,2024-01-01,1,9\n")
+    with pytest.raises(DatasetError, match="122: expected 5 cells, as other rows have; got 6"):
+        facts(tmp_path / "t.csv")
+
+
+@pytest.mark.parametrize(
+    ("text", "numbers"),
+    [
+        ('x,y\n"1,234.5",a\n-2e3,b\n(7),a\n', [1234.5, -2000, -7]),
+        ("x;y\n1.234,5;a\n1.000;b\n,5;a\n", [1234.5, 1000, 0.5]),
+        ('  x   y\n  1   "a  b"  \n 22   b \n', [1, 22]),
+    ],
+)
+def test_numbers_keep_their_values(text, numbers, tmp_path):
+    (tmp_path / "t.csv").write_text(text)
+    arrays, _ = facts(tmp_path / "t.csv", standardize=False, in_order=True, test_share=0)
+    assert np.ravel(arrays[0]).tolist() == numbers
+
+
+def test_a_word_that_looks_like_a_number_is_the_same_word_in_the_test_file(tmp_path):
+    (tmp_path / "t.csv").write_text("code,y\nA1,0\nB2,1\n007,0\n")
+    (tmp_path / "u.csv").write_text("code,y\n007,1\n")
+    arrays, _ = facts(tmp_path / "t.csv", test_path=str(tmp_path / "u.csv"))
+    assert arrays[2] == [[1, 0, 0]]
+
+
+def test_a_limit_on_addresses_allows_no_threads(tmp_path, monkeypatch):
+    monkeypatch.setattr(cells, "CHUNK_NBYTES", 500)
+    monkeypatch.setattr(body, "num_cores", lambda: 4)
+    monkeypatch.setattr(body, "address_limit", lambda: 2**31)
+    forbid(monkeypatch, (body, "ThreadPoolExecutor"))
+    (tmp_path / "t.csv").write_text(CSV)
+    assert len(facts(tmp_path / "t.csv", test_share=0)[0][1]) == 120
 
 
 @pytest.fixture

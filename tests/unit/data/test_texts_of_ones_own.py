@@ -32,6 +32,49 @@ def test_a_column_of_a_data_set_of_hugging_face(folder):
         text(str(folder), column="texts").load(0)
 
 
+def characters(path):
+    return text(str(path), context=1, test_share=0).load(0).train_inputs.astype(np.uint8).tobytes().decode()
+
+
+@pytest.mark.parametrize(
+    ("name", "content"),
+    [
+        ("a.jsonl", '{"source": "web", "Text": "a cat"}\n{"source": "book", "Text": "a mat"}\n'),
+        ("a.jsonl", '{"id": 1, "body": "a cat"}\n{"id": 2, "body": "a mat"}\n'),
+        ("a.csv", "day,story,stars\n2024-01-01,a cat,NA\n2024-01-02,a mat,3\n"),
+        ("a.csv", 'text\na cat\n"a mat"\n'),
+    ],
+)
+def test_a_table_gives_its_texts_without_its_syntax(name, content, tmp_path):
+    (tmp_path / name).write_text(content)
+    (tmp_path / "README.md").write_text("About the data")
+    assert characters(tmp_path / name) == characters(tmp_path) == "a cat\na ma"
+
+
+def test_the_column_named_text_needs_no_key(folder):
+    assert characters(folder) == "a cat sat\na ma"
+
+
+@pytest.mark.parametrize(
+    ("files", "message"),
+    [
+        ({"a.csv": "ask,answer\nwho,me\n"}, "got texts in ask, answer: write `column: ask`"),
+        ({"a.csv": "x,y\n1,2\n"}, "got none in x, y: write `column: x`"),
+        ({"a.jsonl": '{"text": "a"}', "b.txt": "b"}, "got both, such as b.txt and a.jsonl"),
+    ],
+)
+def test_unclear_texts_are_refused(files, message, tmp_path):
+    for name, content in files.items():
+        (tmp_path / name).write_text(content)
+    with pytest.raises(DatasetError, match=message):
+        characters(tmp_path)
+
+
+def test_a_text_in_windows_1252(tmp_path):
+    (tmp_path / "a.txt").write_bytes("Grüße.".encode("cp1252"))
+    assert characters(tmp_path) == "Grüße"
+
+
 def test_tokens_are_those_of_the_tokenizer(folder):
     tokenizer = Tokenizer(models.WordLevel({"a": 0, "cat": 1, "sat": 2, "mat": 3, "?": 4}, unk_token="?"))
     tokenizer.pre_tokenizer = pre_tokenizers.Whitespace()

@@ -148,3 +148,30 @@ def test_the_keys_reach_the_reader_and_the_file_is_an_input(tiny, tmp_path):
     assert compute_identity(given, "sim").key != before
     with pytest.raises(ScenarioError, match="replace_after: expected more than 0 s, or never"):
         load(replace_after="0 s")
+
+
+@pytest.mark.parametrize("header", ["node,start,end", "time,worker,up", "time,event,node"])
+@pytest.mark.parametrize("offset", [0, 60])
+def test_only_a_header_means_no_interruption(header, offset, read):
+    outages, notes = read(f"{header}\n", offset=offset)
+    assert outages == {}
+    assert "availability: the file has no rows, so no worker is ever interrupted" in notes
+
+
+@pytest.mark.parametrize("header", ["time,count", "Time,GPUs"])
+def test_counts_need_a_row(header, read):
+    with pytest.raises(ValueError, match="trace: expected a count of machines below the header"):
+        read(f"{header}\n")
+
+
+def test_serial_dates_are_not_taken_for_seconds(read):
+    text = "node,start,end\na,45352.25,45352.5\n"
+    with pytest.raises(ValueError, match=r"trace:2: .*45352\.25, which may be a date of a spreadsheet"):
+        read(text)
+    assert read(text, time_unit="d", from_first_row=True)[0] == {0: [(0, DAY / 4)]}
+    assert read(text, time_unit="s")[0] == {0: [(45352.25, 0.25)]}
+
+
+def test_a_trace_in_windows_1252(read, tmp_path):
+    (tmp_path / "trace").write_bytes("node;start;end\nKöln;01/01/20 10:00;01/01/20 10:01\n".encode("cp1252"))
+    assert read_outages(AvailabilityOptions("trace"), 2).outages == {0: [(0, 60)]}

@@ -18,6 +18,19 @@ from psgdsim.scenario import dump, from_dict, load, loads
 from psgdsim.scenario.experiment import build
 from psgdsim.sim.network.flows import simulate_flows
 from psgdsim.topologies import custom
+from psgdsim.topologies.network_file import read_network
+
+
+@pytest.mark.parametrize("encoding", ["cp1252", "utf-16"])
+def test_files_as_windows_saves_them(encoding, tmp_path):
+    link = {"bandwidth": "1 Gbit/s", "latency": "50 µs"}
+    texts = {
+        "n.csv": "Köln;Genève;1 Gbit/s;50 µs\n",
+        "n.graphml": graphml([("Köln", None), ("Genève", None)], [("Köln", "Genève", link)]),
+    }
+    for name, text in texts.items():
+        network = read_network(write(tmp_path / name, text.encode(encoding)))
+        assert (network.hosts, network.rows[0].latency) == (("Köln", "Genève"), pytest.approx(50e-6))
 
 
 @pytest.fixture(params=["network.graphml", "network.edges"])
