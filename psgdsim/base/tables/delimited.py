@@ -141,7 +141,15 @@ def _check_commas(head: list[TextRow]) -> None:
             )
 
 
-def _separator_score(rows: list[TextRow], is_broken: bool) -> tuple[float, int]:  # noqa: FBT001
-    """Return how well a separator fits: the share of rows of the same width, then that width."""
+def _separator_score(rows: list[TextRow], is_broken: bool) -> tuple[float, bool, int]:  # noqa: FBT001
+    """Return how well a separator fits: the share of rows of the same width, uncut numbers, then that width."""
     width = usual_width(row.width for row in rows)
-    return (0.0 if is_broken or width < 2 else sum(row.width == width for row in rows) / len(rows)), width
+    share = 0.0 if is_broken or width < 2 else sum(row.width == width for row in rows) / len(rows)
+    return share, not all(map(_has_cut_numbers, rows)), width
+
+
+def _has_cut_numbers(row: TextRow) -> bool:
+    """Return whether a row looks like `1,5;2,5` split at its decimal commas."""
+    has_other_separator = any(sign in cell for cell in row.cells for sign in ";\t|")
+    joints = (before[-1:] + after[:1] for before, after in itertools.pairwise(row.cells))
+    return has_other_separator and all(map(str.isdigit, joints))

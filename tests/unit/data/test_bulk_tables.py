@@ -95,6 +95,7 @@ def test_a_cell_without_a_title_is_no_empty_column(tmp_path):
     [
         ('x,y\n"1,234.5",a\n-2e3,b\n(7),a\n', [1234.5, -2000, -7]),
         ("x;y\n1.234,5;a\n1.000;b\n,5;a\n", [1234.5, 1000, 0.5]),
+        ("1,5;2,5\n3,5;4,5\n", [1.5, 3.5]),
         ('  x   y\n  1   "a  b"  \n 22   b \n', [1, 22]),
     ],
 )
