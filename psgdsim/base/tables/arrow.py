@@ -12,7 +12,15 @@ from types import MappingProxyType
 from typing import Any, Final, NamedTuple
 
 from psgdsim.base.tables import cells
-from psgdsim.base.tables.cells import Cells, TableChunk, TableReadOptions, columns_from_values, has_long_ids
+from psgdsim.base.tables.buffers import from_texts
+from psgdsim.base.tables.cells import (
+    Cells,
+    ParsedTexts,
+    TableChunk,
+    TableReadOptions,
+    columns_from_values,
+    has_long_ids,
+)
 from psgdsim.base.tables.lines import first_bytes
 
 _PARQUET_MAGIC: Final = b"PAR1"
@@ -96,7 +104,8 @@ def read_chunks(path: Path, options: TableReadOptions) -> Iterator[TableChunk]:
 def _convert_column(name: str, column: Any, first_value: Callable[[], Any]) -> Iterator[tuple[str, Cells]]:
     from pyarrow import types
 
-    column = column.dictionary_decode() if types.is_dictionary(column.type) else column
+    if (texts := _as_strings(column)) is not None:
+        return iter([(name, ParsedTexts(texts.fill_null(""), keeps_blanks=True))])
     column = column.cast("int64") if types.is_duration(column.type) else column
     kinds = types.is_integer, types.is_floating, types.is_boolean, types.is_decimal, types.is_null
     if any(is_kind(column.type) for is_kind in kinds):
@@ -106,6 +115,19 @@ def _convert_column(name: str, column: Any, first_value: Callable[[], Any]) -> I
     is_vector = hasattr(column.type, "value_type") and types.is_floating(column.type.value_type)
     values = column.to_numpy(zero_copy_only=False).tolist() if is_vector else column.to_pylist()  # many times as fast
     return columns_from_values(name, values, first_value() if types.is_nested(column.type) else None)
+
+
+def _as_strings(column: Any) -> Any:
+    """Return words, categories and dates as strings of pyarrow, which stay out of Python; None for other columns."""
+    from pyarrow import timestamp, types
+
+    kind = column.type
+    if types.is_dictionary(kind):
+        return from_texts(_category_names(column)).take(column.indices)
+    if types.is_timestamp(kind):  # in UTC, as dates without a zone are read
+        return column.cast(timestamp("us"), safe=False).cast("string")
+    is_text = types.is_string(kind) or types.is_large_string(kind) or types.is_string_view(kind)
+    return column.cast("string") if is_text or types.is_date(kind) else None
 
 
 def map_table(files: Sequence[Path]) -> Any:

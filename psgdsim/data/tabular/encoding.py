@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import itertools
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import cached_property
@@ -373,13 +374,27 @@ class TableReader:
         if not inputs:
             raise table.error(f"expected a column besides the target {format_value(table.target.name)}, or a window")
         sources, codes = np.array(inputs).T
-        mean, std = map(np.array, summary.input_scale[1:])
+        means, spreads = map(np.array, summary.input_scale[1:])
+        # A run of numbers, or the categories of one column, are computed together.
+        kinds = np.where(codes < 0, -1, sources)
+        bounds = [0, *(1 + np.flatnonzero(np.diff(kinds))), len(inputs)]
+        spans = list(itertools.starmap(slice, itertools.pairwise(bounds)))
 
         def read(rows: np.ndarray) -> np.ndarray:
-            cells = matrix[rows][..., sources]
-            filled = np.where(np.isfinite(cells), cells, mean)
-            scaled = (filled - mean) / std if is_scaled else filled
-            return np.asarray(np.where(codes < 0, scaled, cells == codes), np.float32, order="C")
+            cells = matrix.take(rows, axis=0)
+            result = np.empty((*rows.shape, len(inputs)), np.float32)
+            for span in spans:
+                if codes[span.start] >= 0:
+                    result[..., span] = cells[..., sources[span.start], None] == codes[span]
+                    continue
+                numbers = cells.take(sources[span], axis=-1)
+                if not (is_known := np.isfinite(numbers)).all():
+                    numbers = np.where(is_known, numbers, means[span])
+                if is_scaled:
+                    numbers -= means[span]
+                    numbers /= spreads[span]
+                result[..., span] = numbers
+            return result
 
         return read
 

@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple
 from psgdsim.base.errors import DatasetError, SiteError, format_value
 from psgdsim.base.lazy import np
 from psgdsim.base.tables import arrow, libsvm
-from psgdsim.base.tables.cells import MISSING_TEXT, TableChunk, TableReadOptions, as_texts
+from psgdsim.base.tables.cells import MISSING_TEXT, TableChunk, TableReadOptions, as_texts, cells_where, map_texts
 from psgdsim.base.tables.formats import detect_format
 from psgdsim.base.tables.reading import check_column, read_chunks
 from psgdsim.data.reading import cache as table_cache
@@ -328,10 +328,10 @@ class _TableReader:
                     f"{file}: expected the same columns in all files; only one of it and {first} has "
                     f"{format_value(min(unshared))}; list it in leave_out, or name fewer files as path and test_path"
                 )
-            if piece.missing_text & _DOUBTFUL_MARKS and isinstance(labels := piece.columns[self.target], Sequence):
-                marks = {label for label in set(labels) if label.lower() in _DOUBTFUL_MARKS}
-                self.doubtful_marks.update({mark: labels.count(mark) for mark in marks})
             yield str(file), piece
+            if columns[self.target].kind == "text" and piece.missing_text & _DOUBTFUL_MARKS:  # known once it is stored
+                labels = piece.columns[self.target]
+                self.doubtful_marks.update(as_texts(cells_where(labels, map_texts(_are_doubtful, labels))))
 
     def _make_column(self, name: str, group: str | None) -> ColumnEncoder:
         request, is_target = self.request, name == self.target
@@ -410,6 +410,10 @@ class _TableReader:
                 return True
             has_hidden = True
         return has_hidden and not _HIDDEN_LABELS.isdisjoint(self._read_labels(self.splits.train))
+
+
+def _are_doubtful(labels: Sequence[str]) -> np.ndarray:
+    return np.array([label.lower() in _DOUBTFUL_MARKS for label in labels], bool)
 
 
 def _component_columns(piece: TableChunk, name: str) -> list[str]:
