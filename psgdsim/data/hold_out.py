@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Literal, NamedTuple
+from typing import Final, Literal, NamedTuple
 
 from psgdsim.base.errors import DatasetError, SiteError
 from psgdsim.base.lazy import np
@@ -13,6 +13,8 @@ from psgdsim.data.source import DataProvenance
 from psgdsim.data.splits import fixed_permutation
 
 HoldOutUnit = Literal["rows", "groups"]
+
+GROUPS_GUESS: Final = "groups are held out, whole (hold_out: groups)"
 
 
 class HoldOut(NamedTuple):
@@ -71,7 +73,7 @@ class HoldOut(NamedTuple):
             source.guess(f"the test samples are of the groups that train, as {reason} (hold_out: rows)")
             return None
         if self.unit is None:
-            source.guess(f"{len(held_out):,} of {len(present):,} groups are held out, whole (hold_out: groups)")
+            source.guess(f"{len(held_out):,} of {len(present):,} {GROUPS_GUESS}")
         return np.isin(groups[order], held_out)
 
     def _reason_for_rows(self, num_left: int) -> str:

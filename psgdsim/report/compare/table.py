@@ -15,6 +15,7 @@ from psgdsim.base.io.file_list import suppress_unless_damaged
 from psgdsim.base.output.diagnostics import Diagnostic, with_code
 from psgdsim.base.output.wording import cli_or_python, setting_advice
 from psgdsim.core.metrics.workers import STATISTIC_SUFFIXES
+from psgdsim.data.hold_out import GROUPS_GUESS
 from psgdsim.report.compare import groups
 from psgdsim.report.compare.budgets import ComparisonBudget, check_budget, parse_budget, score_within, spent_until
 from psgdsim.report.compare.plans import PLAN_ORDER_NOTE
@@ -371,6 +372,12 @@ def _comparison_warnings(runs: Sequence[groups.LabelledRun], ranking: GroupRanki
         yield from with_code("comparison-method", untraced_notes(run.result for run in runs))
     yield from with_code("personal-models", personal_warnings([run.result for run in runs], ranking.metric))
     yield from model_warnings(run.result.summary for run in runs)
+    if len({_holds_out_groups(run.result) for run in runs}) > 1:
+        yield "some runs are tested on new groups, and others on new rows of known groups: give all one data.hold_out"
+
+
+def _holds_out_groups(result: StoredRun) -> bool:
+    return any(guess.endswith(GROUPS_GUESS) for guess in result.summary.get("data", {}).get("guesses", ()))
 
 
 def _build_ranking(

@@ -15,11 +15,13 @@ from typing import Any, Final, NamedTuple
 from psgdsim import scenario
 from psgdsim.base.errors import ScenarioError, first_line
 from psgdsim.base.grouping import group_pairs
+from psgdsim.data.reading.published_splits import find_test_file
 from psgdsim.runs.preflight import make_workload
 from psgdsim.runs.probe import CodeProbe
 from psgdsim.runs.results.identity import compute_identity
 from psgdsim.runs.reused_run import ReusedRun, values_key
 from psgdsim.scenario import Scenario
+from psgdsim.scenario.building.streams import scores_clients
 from psgdsim.scenario.cluster.hosts import HostsFile
 from psgdsim.scenario.cluster.placement import place_ranks
 from psgdsim.scenario.fitting.parts import check_fit
@@ -131,9 +133,14 @@ def plan(
     jobs: dict[tuple[str, ...], SweepJob] = {}
     refused: list[Refused] = []
     key_mode = mode_in_key(mode, hosts)
+    variants = []
     for setting in settings:
         try:
-            _, resolved, written = _read_variant(source, section, setting)
+            variants.append(_read_variant(source, section, setting))
+        except ScenarioError as error:
+            refused.append(Refused(setting, first_line(error)))
+    for setting, resolved, written in _with_same_test_samples(source, section, variants):
+        try:
             if hosts is not None:
                 place_ranks(resolved, hosts)
             for job in _seeded_jobs(resolved, written, setting, range(seeds or section.seeds), key_mode):
@@ -144,6 +151,24 @@ def plan(
         raise _all_invalid_error(reason for _, reason in refused)
     _refuse_unscaled_times(jobs.values())
     return list(name_jobs(list(jobs.values()))), refused
+
+
+def _with_same_test_samples(
+    source: ScenarioSource, section: Sweep, variants: Sequence[SweepVariant]
+) -> Iterator[SweepVariant]:
+    """Let all runs hold out rows if some score their clients; the others would be tested on new groups instead."""
+    some_score_clients = any(_may_hold_out_groups(each.resolved) and scores_clients(each.resolved) for each in variants)
+    for variant in variants:
+        if some_score_clients and _may_hold_out_groups(variant.resolved) and not scores_clients(variant.resolved):
+            yield _read_variant(source, section, variant.settings, "data.hold_out=rows")
+        else:
+            yield variant
+
+
+def _may_hold_out_groups(resolved: Scenario) -> bool:
+    data, keys = resolved.data, resolved.data.parameters
+    is_open = data.part.is_built_in and bool(keys.get("group")) and keys["hold_out"] is None and not data.sites
+    return is_open and keys["test_path"] is None and find_test_file(Path(keys["path"])) is None
 
 
 def _refuse_unscaled_times(jobs: Iterable[SweepJob]) -> None:
@@ -198,9 +223,9 @@ def _expand_sweep(source: ScenarioSource, axes: Mapping[str, Sequence[str]]) -> 
     return section, list(combinations(section, other_axes))
 
 
-def _read_variant(source: ScenarioSource, section: Sweep, setting: Setting) -> SweepVariant:
+def _read_variant(source: ScenarioSource, section: Sweep, setting: Setting, *unlisted: str) -> SweepVariant:
     overrides = _general_first(as_overrides(section, setting))
-    resolved, written = scenario.read_as_written(source, [*overrides, "sweep=null"])
+    resolved, written = scenario.read_as_written(source, [*overrides, *unlisted, "sweep=null"])
     check_fit(resolved)
     return SweepVariant(setting, resolved, written)
 

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import math
+import re
 from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 from psgdsim.base.errors import PsgdsimError, ScenarioError, value_errors_as
 from psgdsim.base.io.model_metadata import ModelMetadata
@@ -38,6 +39,9 @@ from psgdsim.scenario.checks import evaluation_conflicts, resolve_auto_state
 from psgdsim.scenario.fields import Evaluation
 from psgdsim.scenario.schema import Scenario
 from psgdsim.scenario.spec import PartSpec
+
+_SOURCE_LINE: Final = re.compile(r" \([^()]+:\d+\)$")
+"""The place in PyTorch's code that ends the message of a module's error."""
 
 
 def load_data(
@@ -121,7 +125,7 @@ def build_model_for_data(scenario: Scenario, dataset: Dataset, trained: ModelMet
         except PsgdsimError:
             raise error from None
         assert converted.source is not None
-        reason = str(error).removeprefix(str(_model_error(scenario, ValueError())))
+        reason = _SOURCE_LINE.sub("", str(error).removeprefix(str(_model_error(scenario, ValueError()))))
         converted.source.guess(f"the arrays are converted, as the module fails on them as passed: {reason}")
         return model, converted
     return model, dataset

@@ -34,8 +34,14 @@ def data_demand(scenario: Scenario, site: int | None = None) -> DataDemand:
         takes_integers=is_pytorch or model.facts.is_language,
         keeps_order=partition.kind == "contiguous",
         needs_groups=partition.build().keeps_groups or strategy.updates.privacy is not None,
-        scores_clients=bool(scenario.evaluate.per_worker) or strategy.models.is_personal,
+        scores_clients=scores_clients(scenario),
     )
+
+
+def scores_clients(scenario: Scenario) -> bool:
+    """Return whether each client is tested on samples of its own."""
+    is_personal: bool = scenario.strategy.build().models.is_personal
+    return is_personal or bool(scenario.evaluate.per_worker)
 
 
 def predicted_kind(model: Model) -> Literal["classes", "numbers", "own"] | None:

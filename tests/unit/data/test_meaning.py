@@ -17,6 +17,7 @@ from psgdsim.data.labels import usual_spellings
 from psgdsim.data.tabular.moments import ColumnMoments
 from psgdsim.data.tabular.units import check_units
 from psgdsim.errors import DatasetError, PsgdsimError
+from psgdsim.runs.sweeps.plan import plan
 from psgdsim.scenario.building.model import load_data
 from psgdsim.scenario.building.training_checks import data_problems
 from psgdsim.scenario.reading.inputs import data_files
@@ -203,6 +204,13 @@ def test_rows_are_held_out_for_known_groups(changes, keys):
     train, test = groups_of(load(changes, group="clinic", **keys))
     assert len(train) == 5
     assert test <= train
+
+
+def test_a_sweep_tests_all_runs_on_rows_if_some_score_their_clients():
+    write(clinic=ROWS % 5, a=A, y=ODD)
+    jobs, _ = plan(resolved(group="clinic"), {"evaluate.per_worker": ["false", "true"]}, None, "sim")
+    shared, personal = (load_data(job.resolved).test_inputs for job in jobs)
+    np.testing.assert_array_equal(shared, personal)
 
 
 def test_a_dominant_group_is_not_held_out():
