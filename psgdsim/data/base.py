@@ -46,7 +46,7 @@ class Dataset:
         input_scale: how the columns of a table were scaled to give the inputs.
         target_scale: likewise for the target.
         input_columns: the columns of a table that give the inputs; set by psgdsim.
-        pixel_unit: 255 if the user's images are bytes that were scaled, and 1 if only their size or axes were changed;
+        pixel_unit: for images that the user has as arrays, 255 if they were scaled as bytes, and otherwise 1;
             likewise.
         is_as_passed: whether the samples are the unchanged arrays of the argument `data=`; likewise.
         sites: the sites that each keep their own samples, by rank; set by psgdsim.

@@ -22,6 +22,7 @@ FOLDER: Final = Path("runs", "data")
 FORMS: Final = "(X, y), ((X, y), (X_test, y_test)) or (frame, 'target column')"
 
 _TARGET: Final = "y"
+_SEVERAL_TARGETS: Final = "for several targets, pass arrays to a module of your own"
 _DIGEST_LENGTH: Final = 16
 
 
@@ -144,15 +145,27 @@ def _frame_with_target(frame: Any, target: Any) -> tuple[Any, str]:
         if str(target) not in frame.columns:
             raise ScenarioError(f"data: the data frame has no column {target!r}; {name_hint(target, frame.columns)}")
         return frame, str(target)
+    if isinstance(target, list) and len(target) != len(frame) and all(name in frame.columns for name in target):
+        raise ScenarioError(f"data: expected one target column; got {len(target)}: {_SEVERAL_TARGETS}")
     series = target.squeeze(axis="columns") if is_frame(target) else target
     name = str(getattr(series, "name", None) or _TARGET)
     if name in frame.columns:
         raise ScenarioError(f"data: expected X without the target; it has a column {name!r}: pass (frame, {name!r})")
-    values = series.array if hasattr(series, "array") else _as_array(series, "y")  # by position, as in scikit-learn
+    values = series.array if hasattr(series, "array") else _as_array(series, "y")
     _require_same_length(frame, values)
     if values.ndim != 1:
-        raise ScenarioError(f"data: y: expected one value per sample; got the shape {values.shape}")
+        raise ScenarioError(f"data: y: expected one value per sample; got the shape {values.shape}: {_SEVERAL_TARGETS}")
+    if hasattr(series, "array") and _is_reordered(series.index, frame.index):
+        raise ScenarioError(
+            "data: X and y have the same index in different orders: pass y.loc[X.index] to pair them by the index, or "
+            "y.to_numpy() by position"
+        )
     return frame.assign(**{name: values}), name
+
+
+def _is_reordered(index: Any, other: Any) -> bool:
+    """Whether pandas, which aligns by the index, and scikit-learn, which does not, would pair rows differently."""
+    return bool(not index.equals(other) and index.is_unique and other.is_unique and index.isin(other).all())
 
 
 def _save_frames(frames: list[tuple[Any, str]]) -> dict[str, Any]:

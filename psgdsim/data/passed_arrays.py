@@ -86,6 +86,11 @@ def _targets(labels: np.ndarray, kind: str | None, source: DataProvenance) -> tu
             return labels.astype(np.float32), labels[0].size
         return labels.astype(np.int32), max(1, int(labels.max()) + 1)
     labels = without_one_hot(labels)
+    if labels.ndim > 1 and labels.dtype.kind != "f":
+        raise DatasetError(
+            f"data: y: expected one class for each sample; got the shape {labels.shape}: give the model a loss of your "
+            "own, or predict='number'"
+        )
     if labels.ndim > 1 or not (are_words or are_whole(labels)):
         return as_numbers_to_predict(labels, source)  # the model's error says what to write
     source.are_classes_guessed = not are_words

@@ -31,6 +31,7 @@ class DataProvenance:
         derived: a key of the data -> the facts that were taken from the samples, because the scenario lacks that key,
             and the form of that key's value.
         are_classes_guessed: whether whole numbers are classes although the scenario does not say so.
+        time_column: the column that tells the order of a time series, if there is one.
         refusals: the reasons why a new run must not train on the data; a stored run can still be exported.
     """
 
@@ -50,6 +51,7 @@ class DataProvenance:
     class_counts: list[list[int]] = field(default_factory=list)
     derived: dict[str, tuple[str, str]] = field(default_factory=dict)
     are_classes_guessed: bool = False
+    time_column: str = ""
     refusals: list[str] = field(default_factory=list)
 
     def derive(self, key: str, facts: str, example: str) -> None:

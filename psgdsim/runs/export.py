@@ -24,7 +24,7 @@ from psgdsim.runs.results.outputs import check_output
 from psgdsim.runs.results.read import merge_user_objects
 from psgdsim.runs.results.trained import rebuild_task, result_params, with_running_stats
 from psgdsim.runs.results.unscaled import UnscaledModel, fold_scales, input_moments
-from psgdsim.runs.results.user_terms import scaled_outputs_note
+from psgdsim.runs.results.user_terms import scaled_outputs_note, shifted_labels
 from psgdsim.runs.sweeps import load_sweep
 from psgdsim.runs.sweeps.table import TABLE_FILE
 from psgdsim.runs.tracking.follow import follow
@@ -96,8 +96,9 @@ def save_model(
     A folder for `transformers` or `peft` also gets the tokenizer or the image processor, and the class names. The
     export is reloaded with that library, and kept only if the outputs match the trained model's.
 
-    The first layer is changed to take unscaled columns, or pixels from 0 to 1, and the last to give the target itself.
-    Where the model has no such layer, a warning says what to scale. As `weights`, the file gives the trained arrays.
+    The first layer is changed to take unscaled columns and arrays, or image files as pixels from 0 to 1, and the last
+    to give the target itself. Where the model has no such layer, a warning says what to scale. As `weights`, the file
+    gives the trained arrays.
 
     Args:
         folder: the run folder.
@@ -199,7 +200,8 @@ def _report_scales(task: Task, metadata: ModelMetadata, unscaled: UnscaledModel,
     """Log how an export takes its inputs and gives its outputs; a folder has an image processor for its pixels."""
     moments = input_moments(task) if is_file else None
     if unscaled.inputs is not None:
-        inputs = "pixels from 0 to 1" if metadata.inputs is None else f"unscaled {format_list(metadata.inputs.names)}"
+        inputs = "pixels from 0 to 1" if task.dataset.pixel_unit is None else "the values of your arrays"
+        inputs = inputs if metadata.inputs is None else f"unscaled {format_list(metadata.inputs.names)}"
         logger.info(f"its first layer has the run's scaling, so it takes {inputs}")
     elif moments is not None:
         means, spreads = (format_list([f"{value:.6g}" for value in moment]) for moment in moments)
@@ -208,6 +210,11 @@ def _report_scales(task: Task, metadata: ModelMetadata, unscaled: UnscaledModel,
             f"no layer can take over the scaling of its inputs: subtract {means} and divide by {spreads}, as under "
             "`meaning` in the metadata of a table's model. A PyTorch run's `module()` does that itself",
         )
+    if is_file and shifted_labels(task):
+        classes = format_list(metadata.classes)
+        warn("export-differs", f"its outputs are the classes {classes}, in this order, so an index is not the label")
+    elif is_file and metadata.classes:
+        logger.info(f"its outputs are the classes {format_list(metadata.classes)}, in this order")
     if metadata.target is not None and (metadata.has_units or unscaled.target is not None):
         logger.info(f"its last layer undoes scale_target, so it gives {metadata.target.names[0]} itself")
     elif metadata.target is not None:

@@ -90,7 +90,7 @@ class Recorder(nn.Linear):
 def test_a_module_gets_arrays_as_passed(inputs, targets, predict):
     run = train(from_torch(lambda outputs: Recorder(inputs, outputs), predict), inputs, targets)
     assert run.summary["data"]["guesses"] == []
-    assert_run_loss(run, run.module()(torch.as_tensor(inputs[NUM_TRAIN:])), targets[NUM_TRAIN:])
+    assert_run_loss(run, run.module()(inputs[NUM_TRAIN:]), targets[NUM_TRAIN:])
 
 
 def test_a_loss_gets_tokens_and_targets_as_passed():
@@ -128,12 +128,36 @@ def test_a_module_repeats_what_the_run_did_to_the_samples(make, inputs, targets,
     assert_run_loss(run, run.module()(samples), (Y if is_frame else targets)[NUM_TRAIN:])
 
 
-def test_a_series_in_a_frame_gives_windows_and_the_targets_units():
-    frame = pd.DataFrame({"watts": 900 + 50 * np.sin(np.arange(NUM))}, index=FRAME["seen"])
-    run = train(from_torch(flat(3, 1), "number"), frame, "watts", window=3, scale_target=True)
-    errors = run.module()(frame[NUM_TRAIN:-1])[:, 0].detach().numpy() - frame["watts"][NUM_TRAIN + 3 :]
-    spread = frame["watts"][3:NUM_TRAIN].std(ddof=0)
+def test_each_row_of_a_series_is_predicted_from_the_earlier_rows_of_its_group():
+    days = pd.date_range("2024-01-01", periods=NUM // 2).repeat(2)
+    watts = np.where(np.arange(NUM) == 80, np.nan, 900 + 50 * np.sin(np.arange(NUM)))
+    frame = pd.DataFrame({"house": np.arange(NUM) % 2, "watts": watts}, index=days)
+    run = train(from_torch(flat(3, 1), "number"), frame, "watts", window=3, group="house", scale_target=True)
+    shuffled = frame[NUM_TRAIN:].sample(frac=1, random_state=0)
+    errors = (run.module()(shuffled)[:, 0].detach().numpy() - shuffled["watts"]).dropna()
+    spread = frame["watts"][6:NUM_TRAIN].std(ddof=0)
+    assert len(errors) == run.summary["data"]["samples"]["test"]
     assert 0.5 * np.mean((errors / spread) ** 2) == pytest.approx(run.summary["final"]["test_loss"], rel=1e-3)
+
+
+def test_a_prediction_does_not_depend_on_its_batch_and_an_export_takes_the_same_bytes():
+    dark = np.where(np.arange(NUM)[:, None, None, None] % 2, BYTES, BYTES // 200).astype("uint8")
+    model = from_torch(convolution)
+    run, samples = train(model, dark, Y), torch.as_tensor(dark[NUM_TRAIN:]).float()
+    module, exported = run.module(), convolution()
+    assert_run_loss(run, torch.cat([module(sample[None]) for sample in samples]), Y[NUM_TRAIN:])
+    exported.load_state_dict(export(run, model))
+    assert_run_loss(run, exported(samples.permute(0, 3, 1, 2)), Y[NUM_TRAIN:])
+
+
+def test_whole_numbers_become_floats_for_a_recurrent_module():
+    class Recurrent(nn.GRU):
+        def forward(self, inputs):
+            return super().forward(inputs)[0][:, -1]
+
+    counts = BYTES[:, :, 0, :2]
+    run = train(from_torch(lambda: Recurrent(2, 3, batch_first=True)), counts, Y)
+    assert_run_loss(run, run.module()(counts[NUM_TRAIN:]), Y[NUM_TRAIN:])
 
 
 def test_a_module_of_image_files_takes_what_to_tensor_gives(tmp_path):

@@ -256,14 +256,15 @@ class TableReader:
         if predict == "number":
             invalid = min(column.codes, key=is_number, default="")
             raise table.error(f"{column.name}: expected numbers; got {format_value(invalid)}")
-        if table.class_order:
+        if table.class_order and not all(map(is_number, table.class_order)):  # numbers are indices, in their order
             stated = [name for name in table.class_order if name in column.codes]
             places = {name: place for place, name in enumerate(dict.fromkeys([*stated, *column.codes]))}
             return np.array(list(places), object), np.array([places[name] for name in column.codes])[values.astype(int)]
         names = np.array(list(column.codes), object)
         with contextlib.suppress(ValueError):  # 2 comes before 10, and 2.0 is the same class
             numbers = as_numbers(list(column.codes), table.decimal_mark)
-            if not column.is_literal and np.isfinite(numbers).all() and not has_long_ids(numbers):
+            are_plain = not column.is_literal or (table.class_order and list(as_texts(numbers)) == list(column.codes))
+            if are_plain and np.isfinite(numbers).all() and not has_long_ids(numbers):
                 names = numbers
         names, classes = np.unique(names, return_inverse=True)
         return names, classes[values.astype(int)]

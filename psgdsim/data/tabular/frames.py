@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import io
-from typing import Any
+from typing import Any, Final
 
 from psgdsim.base.errors import format_value
 from psgdsim.base.tables.cells import MISSING_NUMBER
 from psgdsim.data.tabular.store import infer_column_kind
+
+UNNAMED_INDEX: Final = "index"
+"""The name of the column for an index of dates that has none."""
 
 
 def is_frame(value: object) -> bool:
@@ -53,7 +56,7 @@ def _index_levels(frame: Any) -> dict[str, Any]:
         level = frame.index.get_level_values(number)
         is_time = level.inferred_type in ("datetime64", "datetime", "date", "period")
         is_time = is_time or (level.inferred_type == "string" and infer_column_kind([*level[:99].dropna()]) == "date")
-        name = "index" if level.name is None else str(level.name)
+        name = UNNAMED_INDEX if level.name is None else str(level.name)
         if (is_time or level.name is not None) and name not in (*frame.columns, *levels):
             levels[name] = pd.Series(level)
     return levels

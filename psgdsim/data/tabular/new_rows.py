@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
+from dataclasses import dataclass
 from typing import Any
 
 from psgdsim.base.errors import PsgdsimError, format_value, name_hint, value_errors_as
@@ -11,38 +12,89 @@ from psgdsim.base.lazy import np
 from psgdsim.base.tables import arrow
 from psgdsim.base.tables.cells import TableChunk, as_texts
 from psgdsim.data.labels import places_among
-from psgdsim.data.tabular.frames import as_arrow_table
-from psgdsim.data.tabular.store import ColumnEncoder
+from psgdsim.data.tabular.frames import UNNAMED_INDEX, as_arrow_table
+from psgdsim.data.tabular.store import ColumnEncoder, ColumnKind
 from psgdsim.data.tabular.summary import ColumnSummary
 from psgdsim.data.tabular.titles import KnownNames
 
 
-def encode_frame(columns: Sequence[ColumnSummary], order: Sequence[str], first_number: int, frame: Any) -> np.ndarray:
-    """Return the unscaled inputs of each row: numbers, dates in seconds, and 1 for a row's category.
+@dataclass(frozen=True)
+class SeriesKeys:
+    """The length of a window, and the columns with the target, the groups and the time, as far as a run has them."""
 
-    Args:
-        columns: the run's columns; the frame may have others too, in any order.
+    window: int
+    target: str
+    group: str | None
+    time: str | None
+
+
+@dataclass(frozen=True)
+class FrameEncoder:
+    """Encodes data frames of pandas, which may have further columns, in any order.
+
+    Attributes:
+        columns: the run's columns.
         order: the names of the inputs, in the model's order.
         first_number: the name of the first column without a title, which pandas calls 0.
-        frame: a data frame of pandas.
-
-    Raises:
-        PsgdsimError: a column is missing, or has other values than in the run.
+        series: how rows make windows; None if each row is a sample.
     """
-    titles = [str(title + first_number if isinstance(title, int) else title) for title in frame.columns]
-    with value_errors_as(PsgdsimError, "the data frame: "):
-        found = arrow.columns_of_table(as_arrow_table(frame.set_axis(titles, axis="columns")))
-        names = KnownNames(column.name for column in columns).names_of(found)
-        chunk = TableChunk(dict(zip(names, found.values(), strict=True)))
-        inputs = {name: values for column in columns for name, values in _inputs(column, chunk).items()}
-    return np.column_stack([inputs[name] for name in order])
+
+    columns: Sequence[ColumnSummary]
+    order: Sequence[str]
+    first_number: int
+    series: SeriesKeys | None
+
+    def __call__(self, frame: Any) -> tuple[np.ndarray, np.ndarray | None]:
+        """Return the unscaled inputs of each row, and for a time series each row's window, as in `TableInputs`.
+
+        Raises:
+            PsgdsimError: a column is missing, or has other values than in the run.
+        """
+        titles = [str(title + self.first_number if isinstance(title, int) else title) for title in frame.columns]
+        known = [column.name for column in self.columns]
+        known += [] if self.series is None else filter(None, [self.series.group, self.series.time])
+        with value_errors_as(PsgdsimError, "the data frame: "):
+            found = arrow.columns_of_table(as_arrow_table(frame.set_axis(titles, axis="columns")))
+            chunk = TableChunk(dict(zip(KnownNames(known).names_of(found), found.values(), strict=True)))
+            inputs = {name: values for column in self.columns for name, values in _inputs(column, chunk).items()}
+            windows = None if self.series is None else _windows(self.series, chunk)
+        return np.column_stack([inputs[name] for name in self.order]), windows
+
+
+def _windows(series: SeriesKeys, chunk: TableChunk) -> np.ndarray:
+    """Return for each row the latest earlier rows of its group that have a target."""
+    has_target = np.isfinite(_encode(chunk, series.target, None))
+    groups = np.zeros(len(has_target))
+    if series.group is not None:
+        groups = np.nan_to_num(_encode(chunk, series.group, "text"), nan=-1)
+    time = next((name for name in (series.time, UNNAMED_INDEX) if name in chunk.columns), None)
+    times = np.zeros(len(has_target)) if series.time is None or time is None else _encode(chunk, time, None)
+    order = np.lexsort((times, groups))
+    usable = order[has_target[order]]
+    num_before = np.cumsum(has_target[order]) - has_target[order]
+    places = num_before[:, None] + np.arange(-series.window, 0)
+    first_of_group = np.searchsorted(groups[usable], groups[order])
+    windows = np.full(places.shape, -1)
+    is_complete = places[:, 0] >= first_of_group
+    windows[order[is_complete]] = usable[places[is_complete]]
+    return windows
+
+
+def _encode(chunk: TableChunk, name: str, kind: ColumnKind | None) -> np.ndarray:
+    _require_column(chunk, name)
+    return ColumnEncoder(name, kind, math.inf).encode(chunk)
+
+
+def _require_column(chunk: TableChunk, name: str) -> None:
+    if name not in chunk.columns:
+        raise ValueError(f"expected a column {format_value(name)}; {name_hint(name, chunk.columns)}")
 
 
 def _inputs(column: ColumnSummary, chunk: TableChunk) -> dict[str, np.ndarray]:
-    if column.name not in chunk.columns:
-        raise ValueError(f"expected a column {format_value(column.name)}; {name_hint(column.name, chunk.columns)}")
+    """Return a column's number, or its date in seconds, or for each category whether a row has it."""
     if column.kind != "text":
-        return {column.name: ColumnEncoder(column.name, column.kind or "number", math.inf).encode(chunk)}
+        return {column.name: _encode(chunk, column.name, column.kind or "number")}
+    _require_column(chunk, column.name)
     words, indices = np.unique(np.array(as_texts(chunk.columns[column.name]), str), return_inverse=True)
     places = np.array(places_among(words.tolist(), column.words, None))[indices]  # an unknown word has no category
     return {name: (places == place).astype(float) for place, name in enumerate(column.input_names)}

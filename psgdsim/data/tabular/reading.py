@@ -373,6 +373,11 @@ class _TableReader:
         if not self.target and (named := named_target(names)):
             self.target = named
             self.source.guesses.append(f"the target is the column {format_value(named)}")
+        if not self.target and (withheld := self._withheld_column(names)) not in (None, names[-1]):
+            raise ValueError(
+                f"data.target: required, because the test file lacks {format_value(withheld)}: write `data.target: "
+                f"{withheld}` if that is the column to predict, or else name it in leave_out"
+            )
         if not self.target:
             base = names[-1].rpartition(".")[0]
             parts = _component_columns(first, base)
@@ -381,6 +386,16 @@ class _TableReader:
         if self.target not in first.columns and (parts := _component_columns(first, self.target)):
             self.one_hot = parts
             self.source.guesses.append(f"the labels in {format_value(self.target)} are one-hot")
+
+    def _withheld_column(self, names: Sequence[str]) -> str | None:
+        """Return the one column that the test file lacks, as in a competition."""
+        if not self.splits.held_out or self.format == "libsvm":
+            return None
+        file = self.splits.held_out[0][0]
+        options = replace(self.options, parts=file.parts)
+        titles = next(read_chunks(file.path, lambda _: False, options)).columns
+        lacking = set(names).difference(self.names.including(names).names_of(titles))
+        return lacking.pop() if len(lacking) == 1 else None
 
     def _collapse_one_hot(self, file: TableFile, piece: TableChunk) -> TableChunk:
         """Return a piece with one column of classes instead of one-hot labels."""

@@ -65,7 +65,9 @@ def choose_samples(
 def _sort_by_time(encoded: EncodedTable, rows: np.ndarray, sort_by: str | None) -> np.ndarray:
     """Return rows in chronological order if a time column shows that the file is ordered differently."""
     steps = _time_steps(encoded, rows, sort_by)
-    if any(not (deltas < 0).any() for deltas in steps.values()):
+    rising = [column for column, deltas in steps.items() if not (deltas < 0).any()]
+    if rising:
+        encoded.source.time_column = max(rising, key=lambda column: np.count_nonzero(steps[column])).name
         return rows
     falling = [column for column, deltas in steps.items() if not (deltas > 0).any()]
     column = falling[0] if falling else _column_to_sort_by(encoded, steps, sort_by)
@@ -79,6 +81,7 @@ def _sort_by_time(encoded: EncodedTable, rows: np.ndarray, sort_by: str | None) 
             "no value there: mend these, or write `data.sort_by: false` for the order of the file"
         )
         return rows
+    encoded.source.time_column = column.name
     encoded.source.guesses.append(f"rows are sorted by {format_value(column.name)}, from early to late")
     tie_breaker = -rows if falling else rows
     return rows[np.lexsort((tie_breaker, -rows if num_missing else times, rows >= encoded.num_train))]

@@ -145,7 +145,7 @@ def images(
             train, test = _read_train_and_test(path, test_path, _ImageRequest(size, "L" if grey else "RGB", source))
         except ValueError as error:
             raise DatasetError(f"data images: {error}") from None
-        asked = SampleOptions(scale, split, predict, class_names, stream, is_resized=size is not None or grey)
+        asked = SampleOptions(scale, split, predict, class_names, stream)
         samples = make_samples(train, test, asked, source)
         if standardize is None and samples.has_large_values:
             source.guess("each channel is standardized, as the arrays have large values (standardize: true)")

@@ -23,6 +23,9 @@ WHITE: Final = 255
 _MAX_SCALED_PIXEL: Final = 16
 """Larger pixels have been neither scaled nor standardized."""
 
+_MIN_SIDE: Final = 4
+"""Narrower arrays of whole numbers are rather sequences of counts."""
+
 _NUM_INSPECTED: Final = 256
 """The number of images from which the range of the pixels is taken."""
 
@@ -53,7 +56,6 @@ class SampleOptions(NamedTuple):
     predict: str | None
     classes: Sequence[str]
     stream: bool | None
-    is_resized: bool
 
 
 class ImageSamples(NamedTuple):
@@ -93,8 +95,8 @@ def make_samples(
 
     held_out = pixels(train, rows[test_ids]) if test is None else pixels(test, rows[test_ids] - num)
     data = Dataset(pixels(train, rows[train_ids]), targets[train_ids], held_out, targets[test_ids], num_outputs)
-    is_as_in_torchvision = train.are_files and not options.is_resized
-    data = replace(data, source=source, pixel_unit=None if is_as_in_torchvision else 1 if scale is None else WHITE)
+    unit = 1 if scale is None else WHITE
+    data = replace(data, source=source, pixel_unit=None if train.are_files else unit)
     if groups is not None:
         source.target += "; groups by user"
         test_groups = None if len(groups) < len(targets) else groups[test_ids]
@@ -140,7 +142,8 @@ def _pixel_range(images: np.ndarray | StreamedRows) -> tuple[bool, bool]:
     values = some[np.isfinite(some)]
     low, high = float(values.min(initial=0)), float(values.max(initial=0))
     is_large = max(-low, high) > _MAX_SCALED_PIXEL
-    return is_large and low >= 0 and high <= WHITE and are_whole(values), is_large
+    is_picture = min(images.shape[1:3]) >= _MIN_SIDE
+    return is_large and is_picture and low >= 0 and high <= WHITE and are_whole(values), is_large
 
 
 def _as_floats(values: np.ndarray, scale: PixelScale | None, source: DataProvenance) -> np.ndarray:

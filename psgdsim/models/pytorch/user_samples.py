@@ -14,8 +14,7 @@ from psgdsim.base.io.model_metadata import ColumnScale
 from psgdsim.base.lazy import np
 from psgdsim.models.pytorch.tensors import Tensor, torch
 
-_MAX_UNIT_PIXEL: Final = 2
-"""Images with larger values are bytes, whatever their type; resizing takes others a little beyond 1."""
+_WHITE: Final = 255
 
 _LUMA: Final = (0.299, 0.587, 0.114)
 """The weights of red, green and blue in Pillow's greyscale."""
@@ -28,20 +27,27 @@ class TableInputs:
     Attributes:
         scale: the inputs, with the means that replace missing values.
         is_scaled: whether the run has standardized the inputs.
-        window: the rows of a time series that make one sample.
-        encode_frame: `(data frame) -> array` with a column for each input.
+        encode_frame: `(data frame) -> (rows, windows)`: an array with a column for each input, and for a time series
+            the rows that each row is predicted from, which are -1 before the series begins.
     """
 
     scale: ColumnScale
     is_scaled: bool
-    window: int | None
-    encode_frame: Callable[[Any], np.ndarray]
+    encode_frame: Callable[[Any], tuple[np.ndarray, np.ndarray | None]]
 
     def __call__(self, samples: Any) -> Tensor:
-        """Return the inputs as float64."""
-        if hasattr(samples, "columns"):
-            rows = torch.from_numpy(self.encode_frame(samples))
-            samples = rows if self.window is None else rows.unfold(0, self.window, 1).transpose(1, 2)
+        """Return the inputs; those of a row without enough earlier rows are NaN."""
+        if not hasattr(samples, "columns"):
+            return self._scaled(samples)
+        rows, windows = self.encode_frame(samples)
+        scaled = self._scaled(rows)
+        if windows is None:
+            return scaled
+        inputs = scaled[torch.from_numpy(windows)]
+        inputs[torch.from_numpy((windows < 0).any(axis=1))] = torch.nan
+        return inputs
+
+    def _scaled(self, samples: Any) -> Tensor:
         rows = _as_tensor(samples).cpu().double()  # float32 would lose the differences between dates
         if rows.shape[-1:] != (len(self.scale.names),):
             raise PsgdsimError(
@@ -59,27 +65,41 @@ class ImageInputs:
 
     Attributes:
         shape: `(channels, height, width)` of the module's inputs; None if the module gets the samples' own axes.
-        unit: the value of white in images of bytes.
+        unit: as `Dataset.pixel_unit`; with None, integers are bytes, and floats are from 0 to 1.
         moments: what is then subtracted from each channel, and by what it is divided.
         resizes: whether the run has converted its images to one size, or to grey.
     """
 
     shape: tuple[int, int, int] | None
-    unit: int
+    unit: int | None
     moments: tuple[Any, Any]
     resizes: bool
 
     def __call__(self, samples: Any) -> Tensor:
         """Return the inputs as float32."""
         images = _as_tensor(samples)
-        are_bytes = not images.is_floating_point() or bool((images > _MAX_UNIT_PIXEL).any())
-        images = images.float() / (self.unit if are_bytes else 1)
+        unit = self.unit or (1 if images.is_floating_point() else _WHITE)
+        images = images.float() / unit
         if self.shape is None:
             return images
         images = _with_channels_first(images, self.shape)
         images = _resized(images, self.shape) if self.resizes else images
         shift, spread = (images.new_tensor(np.reshape(moment, (-1, 1, 1))) for moment in self.moments)
         return ((images - shift) / spread).contiguous()
+
+
+@dataclass(frozen=True)
+class ArrayInputs:
+    """Gives an array the number type that a run has given it; what a user's loss has made of it is unchanged."""
+
+    has_floats: bool
+
+    def __call__(self, samples: Any) -> Any:
+        """Return an array or a tensor as a tensor."""
+        if not (torch.is_tensor(samples) or isinstance(samples, np.ndarray)):
+            return samples
+        tensor = _as_tensor(samples)
+        return tensor.float() if self.has_floats or tensor.is_floating_point() else tensor.long()
 
 
 def _with_channels_first(images: Tensor, shape: tuple[int, int, int]) -> Tensor:
@@ -113,11 +133,17 @@ class InputHook:
 
     def __call__(self, module: Any, arguments: Sequence[Any], keywords: Mapping[str, Any]) -> Any:
         """Return the arguments with the converted samples, in the type and on the device of the module."""
-        like = next(parameter for parameter in module.parameters() if parameter.is_floating_point())
         if arguments:
-            return (self.convert(arguments[0]).to(like), *arguments[1:]), keywords
-        name = "pixel_values" if "pixel_values" in keywords else next(iter(keywords))
-        return (), {**keywords, name: self.convert(keywords[name]).to(like)}
+            return (self._for_module(module, arguments[0]), *arguments[1:]), keywords
+        names = ["pixel_values"] if "pixel_values" in keywords else list(keywords)[:1]
+        return (), {**keywords, **{name: self._for_module(module, keywords[name]) for name in names}}
+
+    def _for_module(self, module: Any, samples: Any) -> Any:
+        inputs = self.convert(samples)
+        if not torch.is_tensor(inputs):
+            return inputs
+        like = next(parameter for parameter in module.parameters() if parameter.is_floating_point())
+        return inputs.to(like if inputs.is_floating_point() else like.device)
 
 
 @dataclass(frozen=True)

@@ -233,9 +233,12 @@ class StoredRun:
         """Return the trained PyTorch module, in eval mode; each call builds a new module.
 
         The module includes frozen parameters and the running means used in evaluation. Hooks repeat what the run did
-        to the samples, so pass these as you have them: a data frame, unscaled numbers, or images as bytes or from 0
-        to 1. The outputs have the target's units. Classes that are whole numbers are the outputs' indices, and others
-        have the order of `meaning.json`. For a time series, a data frame gives one sample for each window.
+        to the samples, so call it on these as you have them: a data frame, an unscaled array, or image files as
+        torchvision's `ToTensor` gives them. Its `forward` and `state_dict` lack the hooks.
+
+        The outputs have the target's units. Classes have the order of `meaning.json`; without `loss=`, labels from 0
+        to 1000 are the outputs' indices instead. With `window`, each row of a data frame is predicted from the earlier
+        rows of its group, and is NaN if there are too few. For a forecast, add a row without a target.
 
         As for `save_model`, the run's data, plugins and initial weights must be where the scenario says. A plugin is
         imported only if you have run it before; import any other yourself.

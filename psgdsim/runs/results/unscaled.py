@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
 from psgdsim.base.lazy import jax, np
@@ -29,7 +30,9 @@ class UnscaledModel(NamedTuple):
 def input_moments(task: Task) -> tuple[tuple[float, ...], tuple[float, ...]] | None:
     """Return what a run subtracts from each column or channel, and by what it divides; None if it changes none."""
     data = task.dataset
-    moments = data.pixel_moments if data.input_scale is None else data.input_scale[1:]
+    moments: Sequence[Any] = [np.multiply(moment, data.pixel_unit or 1) for moment in data.pixel_moments]
+    if data.input_scale is not None:
+        moments = data.input_scale[1:]
     means, spreads = (tuple(np.ravel(moment).tolist()) for moment in np.broadcast_arrays(*moments))
     return (means, spreads) if any(means) or set(spreads) != {1.0} else None
 

@@ -10,7 +10,9 @@ from psgdsim.base.io.model_metadata import ColumnScale
 from psgdsim.base.lazy import jax, np
 from psgdsim.base.output.log import warn
 from psgdsim.core.task import Task
-from psgdsim.data.tabular.new_rows import encode_frame
+from psgdsim.data.base import Dataset
+from psgdsim.data.tabular.frames import UNNAMED_INDEX
+from psgdsim.data.tabular.new_rows import FrameEncoder, SeriesKeys
 from psgdsim.data.tabular.summary import input_scale_of
 from psgdsim.models import layers
 from psgdsim.models.pytorch import user_samples
@@ -25,7 +27,13 @@ def with_user_terms(module: Any, task: Task, data_keys: Mapping[str, Any]) -> An
     data = task.dataset
     if (convert_outputs := _output_conversion(module, task)) is not None:
         module.register_forward_hook(user_samples.OutputHook(convert_outputs))
-    convert_inputs = _table_inputs(task, data_keys) if data.input_columns else _image_inputs(task, data_keys)
+    convert_inputs: Callable[[Any], Any] | None
+    if data.is_as_passed:
+        convert_inputs = user_samples.ArrayInputs(has_floats=data.train_inputs.dtype.kind == "f")
+    elif data.input_columns:
+        convert_inputs = _table_inputs(task, data_keys)
+    else:
+        convert_inputs = _image_inputs(task, data_keys)
     if convert_inputs is not None:
         module.register_forward_pre_hook(user_samples.InputHook(convert_inputs), with_kwargs=True)
     return module
@@ -40,8 +48,18 @@ def _table_inputs(task: Task, data_keys: Mapping[str, Any]) -> user_samples.Tabl
     data = task.dataset
     scale = data.input_scale or input_scale_of(data.input_columns)
     first_number = 0 if data_keys.get("as_passed") else 1
-    encode = partial(encode_frame, data.input_columns, scale.names, first_number)
-    return user_samples.TableInputs(scale, data.input_scale is not None, data_keys.get("window"), encode)
+    encoder = FrameEncoder(data.input_columns, scale.names, first_number, _series_keys(data, data_keys))
+    return user_samples.TableInputs(scale, data.input_scale is not None, encoder)
+
+
+def _series_keys(data: Dataset, data_keys: Mapping[str, Any]) -> SeriesKeys | None:
+    if data.source is None or not data_keys.get("window"):
+        return None
+    target = data.source.target.partition("; groups by ")[0].removesuffix(", a number")
+    time = data.source.time_column or data_keys.get("sort_by")
+    if data.sites and time is None:  # only the sites know by which column they have sorted
+        time = next((column.name for column in data.input_columns if column.kind == "date"), UNNAMED_INDEX)
+    return SeriesKeys(data_keys["window"], target, data_keys.get("group"), time or None)
 
 
 def _image_inputs(task: Task, data_keys: Mapping[str, Any]) -> user_samples.ImageInputs | None:
@@ -49,14 +67,14 @@ def _image_inputs(task: Task, data_keys: Mapping[str, Any]) -> user_samples.Imag
     shift, spread = data.pixel_moments
     is_standardized = bool(np.any(shift) or np.any(np.not_equal(spread, 1)))
     is_checkpoint = not task.model.facts.takes_arrays  # its own image processor gives floats with channels first
-    if not is_standardized and (data.pixel_unit is None or is_checkpoint):
+    resizes = bool(data_keys.get("size") or data_keys.get("grey"))
+    if not is_standardized and (is_checkpoint or not (data.pixel_unit or resizes)):
         return None
     shape = None
     if prepared is not None and prepared.gets_channels_first:
         height, width, channels = (*data.input_shape, 1)[:3]
         shape = channels, height, width
-    resizes = bool(data_keys.get("size") or data_keys.get("grey"))
-    return user_samples.ImageInputs(shape, data.pixel_unit or 1, data.pixel_moments, resizes)
+    return user_samples.ImageInputs(shape, None if is_checkpoint else data.pixel_unit, data.pixel_moments, resizes)
 
 
 def _output_conversion(module: Any, task: Task) -> Callable[[Any], Any] | None:
@@ -65,13 +83,19 @@ def _output_conversion(module: Any, task: Task) -> Callable[[Any], Any] | None:
         return partial(user_samples.in_target_units, scale.means[0], scale.spreads[0])
     if scale is not None:
         warn("export-differs", scaled_outputs_note(scale))
+    labels = shifted_labels(task)
+    return None if labels is None else partial(user_samples.at_labels, labels)
+
+
+def shifted_labels(task: Task) -> list[int] | None:
+    """Return the label of each output of a user's classifier, if these are indices, but not 0, 1, 2 and so on."""
     names = task.dataset.class_names
     has_class_logits = task.model.loss is layers.cross_entropy and task.model.own_loss is None
     if not (has_class_logits and task.model.facts.takes_arrays and names and all(map(str.isdecimal, names))):
         return None
     labels = list(map(int, names))
     are_indices = max(labels) <= MAX_LABEL and len(set(labels)) == len(labels)
-    return partial(user_samples.at_labels, labels) if are_indices and labels != list(range(len(labels))) else None
+    return labels if are_indices and labels != list(range(len(labels))) else None
 
 
 def _predicts_the_target(module: Any, task: Task) -> bool:

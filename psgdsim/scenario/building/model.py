@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import math
 import re
 from collections.abc import Sequence
@@ -48,8 +49,7 @@ def load_data(
     scenario: Scenario,
     trained: ModelMetadata | None = None,
     access: SiteAccess | None = None,
-    *,
-    converts: bool = False,
+    **changes: bool,
 ) -> Dataset:
     """Return the data; as PyTorch's batches if the model has a custom loss, or the data has no other form.
 
@@ -57,14 +57,14 @@ def load_data(
         scenario: the scenario.
         trained: the classes and scales that the samples must have, if a model was trained with them.
         access: the sites whose files this process reads; None for all.
-        converts: whether arrays become a table or images even for a user's module.
+        changes: fields of the `DataDemand` that differ from the scenario's.
     """
     align = partial(align_dataset, trained or ModelMetadata())
     if scenario.data.sites:
         dataset = load_sites(scenario, access or SiteAccess(), align)
     else:
-        as_batches, demand = scenario.model.build().facts.has_own_loss, data_demand(scenario)
-        if converts or (trained is not None and trained.inputs is not None):  # such weights expect scaled inputs
+        as_batches, demand = scenario.model.build().facts.has_own_loss, data_demand(scenario)._replace(**changes)  # type: ignore[arg-type]
+        if trained is not None and trained.inputs is not None:  # such weights expect scaled inputs
             demand = demand._replace(takes_arrays=False)
         dataset = align(data_spec(scenario).load(scenario.seed, as_batches=as_batches, demand=demand))
     check_streams(scenario, dataset)
@@ -119,16 +119,29 @@ def build_model_for_data(scenario: Scenario, dataset: Dataset, trained: ModelMet
         model = build_model(scenario, dataset)
         _check_missing_values(scenario, model, dataset)
     except ScenarioError as error:
-        try:
-            converted = load_data(scenario, trained, converts=True)
-            model = build_model(scenario, converted)
-        except PsgdsimError:
-            raise error from None
-        assert converted.source is not None
-        reason = _SOURCE_LINE.sub("", str(error).removeprefix(str(_model_error(scenario, ValueError()))))
-        converted.source.guess(f"the arrays are converted, as the module fails on them as passed: {reason}")
-        return model, converted
+        return _build_for_converted_arrays(scenario, dataset, trained, error)
     return model, dataset
+
+
+def _build_for_converted_arrays(
+    scenario: Scenario, passed: Dataset, trained: ModelMetadata, error: ScenarioError
+) -> tuple[Model, Dataset]:
+    """Return a module and the first other form of the arrays that it takes; raise `error` if it takes none."""
+    usual_form = "a table" if len(passed.input_shape) < 2 else "images, with bytes scaled to 0 to 1"
+    forms = {usual_form: {"takes_arrays": False}}
+    if passed.train_inputs.dtype.kind != "f":
+        forms["floats"] = {"takes_integers": False}
+    reason = _SOURCE_LINE.sub("", str(error).removeprefix(str(_model_error(scenario, ValueError()))))
+    for form, changes in forms.items():
+        with contextlib.suppress(PsgdsimError):
+            converted = load_data(scenario, trained, None, **changes)
+            model = build_model(scenario, converted)
+            assert converted.source is not None
+            converted.source.guess(f"the arrays become {form}, as the module fails on them as passed: {reason}")
+            return model, converted
+    if passed.train_inputs.dtype.kind != "f":
+        error.add_note("a module gets the integers of X as int64")
+    raise error
 
 
 def _check_missing_values(scenario: Scenario, model: Model, dataset: Dataset) -> None:
@@ -157,6 +170,8 @@ def build_model(scenario: Scenario, dataset: Dataset) -> Model:
             refusal.add_note(
                 "with data at sites, the model is built on a made-up batch; from_torch(example=) gives one"
             )
+        if dataset.input_scale is not None and scenario.model.build().facts.takes_arrays:
+            refusal.add_note("a module gets a table as floats: numbers standardised, and words one-hot")
         raise refusal from None
 
 

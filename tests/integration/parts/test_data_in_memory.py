@@ -47,7 +47,7 @@ def test_arrays_are_scaled_by_their_training_samples(convert):
     "pair",
     [
         lambda frame: (frame, "label"),
-        lambda frame: (frame.drop(columns="label"), frame["label"].set_axis(frame.index[::-1])),
+        lambda frame: (frame.drop(columns="label"), frame["label"].set_axis(frame.index + 100)),
         lambda frame: (frame.drop(columns="label").astype({"zip": "category"}), frame[["label"]]),
         lambda frame: (frame.drop(columns="label"), frame["label"].to_numpy()),
     ],
@@ -86,6 +86,8 @@ def test_the_scenario_keeps_the_keys_that_do_not_describe_another_file():
         ((sparse.csr_array(X), Y), r"pass X\.toarray"),
         ((FRAME, "lable"), "did you mean 'label'"),
         ((FRAME, FRAME["label"]), r"pass \(frame, 'label'\)"),
+        ((FRAME[["a"]], FRAME["label"][::-1]), r"pass y\.loc\[X\.index\]"),
+        ((FRAME, ["a", "label"]), "expected one target column; got 2"),
         (((FRAME, "label"), (X, Y)), "data frames for both"),
     ],
 )

@@ -77,6 +77,19 @@ def test_the_title_tells_the_target(titles, target):
     assert load().source.target == target
 
 
+def test_the_column_that_a_test_file_lacks_may_be_the_target():
+    write("train.csv", Survived=ODD, a=A, b=B)
+    write("test.csv", a=A, b=B)
+    refused("write `data.target: Survived`", path="train.csv")
+
+
+@pytest.mark.parametrize(("categories", "names"), [([1, 0], ("0", "1")), (["low", "unused", "high"], ("low", "high"))])
+def test_a_categorical_target_has_its_own_order_unless_it_has_numbers(categories, names):
+    labels = pd.Categorical(np.where(ODD, categories[0], categories[-1]), categories)
+    pd.DataFrame({"a": A, "y": labels}).to_feather("t.feather")
+    assert load(path="t.feather").class_names == names
+
+
 def test_two_titles_of_a_target_are_refused():
     write(label=ODD, a=A, target=ODD)
     refused("data.target: required, because 'label' and 'target'")
