@@ -147,14 +147,14 @@ def _without(table: TextColumns, is_dropped: np.ndarray) -> TextColumns:
 
 def _parse_numbers(column: Any, mark: str) -> np.ndarray | None:
     """Return the cells as `as_numbers` does, but many times as fast; None if one is no number."""
-    try:
-        as_numbers(list(map(str.strip, column[:_NUM_TRIAL_CELLS].to_pylist())), mark)
-    except ValueError:
-        return None
     has_only_digits = not characters(column).translate(None, f"0123456789+-eE{mark}".encode())
     with contextlib.suppress(ValueError):  # an empty cell, or a dash
         if has_only_digits:
             return _cast(column, mark)
+    try:
+        as_numbers(list(map(str.strip, column[:_NUM_TRIAL_CELLS].to_pylist())), mark)
+    except ValueError:
+        return None
     compute = import_pyarrow().compute
     column = compute.utf8_trim_whitespace(column)
     is_plain = to_mask(compute.match_substring_regex(column, _PLAIN_NUMBERS[mark]))

@@ -62,7 +62,6 @@ class BlockParser:
                 invalid_row_handler=on_ragged_row,
             ),
             pyarrow.csv.ConvertOptions(column_types=dict.fromkeys(names, pyarrow.string()), check_utf8=False),
-            memory_pool=pyarrow.system_memory_pool(),  # pyarrow's own asks the system for new pages in each block
         )
 
     def _with_ragged_rows(self, table: Any, ragged: list[Any], block: RowBlock) -> Any:

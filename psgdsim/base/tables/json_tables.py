@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from psgdsim.base.errors import format_value
-from psgdsim.base.tables import leaf
+from psgdsim.base.tables import cells, leaf
 from psgdsim.base.tables.cells import (
     HEADER_GUESS,
     NO_HEADER_GUESS,
@@ -28,6 +28,9 @@ MAX_DOCUMENT: Final = 2**30
 
 _BLOCK_LENGTH: Final = 2**22
 """A longer array of objects is read in blocks of this length [character]."""
+
+_LINES_LENGTH: Final = 2**16
+"""So many characters of JSON lines are parsed at once; their objects fit the CPU's cache."""
 
 _ARRAY_START: Final = re.compile(r"\s*\[\s*\{")
 _AFTER_ROW: Final = re.compile(r"\s*(?:(,)\s*(?=\S)|\]\s*\Z)")
@@ -84,24 +87,34 @@ def _is_json_lines(path: Path, lines: TextFileLines) -> bool:
     first, _, rest = begin.partition("\n")
     if LINE_SUFFIXES & {*map(str.lower, path.suffixes)}:
         return not begin.startswith("[")
-    return bool(rest.strip()) and _parse_object(first) is not None
+    return bool(rest.strip()) and type(_parse_json(first)) is dict
 
 
-def _parse_object(line: str) -> _Record | None:
+def _parse_json(text: str) -> Any:
+    """Return the value in a text; None if there is none."""
     try:
-        record = json.loads(line)
+        return json.loads(text)
     except (ValueError, RecursionError):
         return None
-    return record if type(record) is dict else None
 
 
 def _iter_json_lines(lines: TextFileLines) -> Iterator[tuple[_Record, int]]:
-    for number, line in enumerate(lines, start=1):
-        if line.isspace():
-            continue
-        if (record := _parse_object(line)) is None:
-            raise ValueError(f"{number}: expected an object of JSON in each line; got {format_value(line.strip())}")
-        yield record, len(line)
+    first_number = 1
+    for block in lines.read_in_blocks(min(cells.CHUNK_NBYTES, _LINES_LENGTH)):
+        texts = block.removesuffix("\n").split("\n")
+        filled = list(filter(str.strip, texts))
+        records = _parse_json(f"[{','.join(filled)}]")  # one call for many lines is twice as fast
+        if not _is_list_of(records, dict) or len(records) != len(filled):
+            number, text = _first_bad_line(texts, first_number)
+            raise ValueError(f"{number}: expected an object of JSON in each line; got {format_value(text.strip())}")
+        yield from zip(records, map(len, filled), strict=True)
+        first_number += len(texts)
+
+
+def _first_bad_line(texts: list[str], first_number: int) -> tuple[int, str]:
+    numbered = enumerate(texts, first_number)
+    bad = ((number, text) for number, text in numbered if text.strip() and type(_parse_json(text)) is not dict)
+    return next(bad, (first_number, texts[0]))  # the brackets around the lines may be one level too many
 
 
 def _is_long_array(lines: TextFileLines) -> bool:

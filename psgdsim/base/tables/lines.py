@@ -84,7 +84,9 @@ class TextFileLines:
         next(decode_blocks(self._read_blocks(), self.encoding))  # refuses a binary file
 
     def __iter__(self) -> Iterator[str]:
-        return self.read_in_blocks(0)
+        with self.open_text() as text:
+            while line := _read_line(text):
+                yield line
 
     def read_in_blocks(self, length: int, num_skipped: int = 0) -> Iterator[str]:
         """Yield whole lines, more than `length` characters at a time, below the first `num_skipped` lines."""

@@ -12,6 +12,9 @@ from psgdsim.base.tables import cells
 from psgdsim.base.tables.dialect import DialectRules, TableDialect
 from psgdsim.base.tables.lines import MAX_LINE, TextFileLines
 
+_MANY_COLUMNS: Final = 500
+"""A wider table gets longer blocks, because each column of each block has a fixed cost."""
+
 _QUOTED: Final = r'"[^"]*+(?:""[^"]*+)*+"'
 _NEVER: Final = "(?!)"
 
@@ -28,7 +31,9 @@ def read_row_blocks(lines: TextFileLines, dialect: TableDialect, rules: DialectR
     cutter = _RowCutter(dialect.separator, rules)
     line = dialect.num_top_lines + 1
     rest = ""
-    for block in lines.read_in_blocks(cells.CHUNK_NBYTES, dialect.num_top_lines):
+    is_wide = dialect.head[-1].width > _MANY_COLUMNS
+    length = 4 * cells.CHUNK_NBYTES if is_wide else cells.CHUNK_NBYTES
+    for block in lines.read_in_blocks(length, dialect.num_top_lines):
         ending = "" if block.endswith("\n") else "\n"
         rows, rest = cutter.cut(rest + unicodedata.normalize("NFC", block) + ending)
         if rows:
