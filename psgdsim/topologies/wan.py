@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import unicodedata
 from collections.abc import Sequence, Sized
 from itertools import permutations
 from typing import Annotated, Any, Final, Literal, TypeVar
@@ -27,6 +28,9 @@ _Matrices = Annotated[Sequence[Sequence[_Entry | None]], Tag("matrix")]
 _SCALAR_TAG: Final = Tag("one")
 _FORM_DISCRIMINATOR: Final = Discriminator(lambda value: "matrix" if isinstance(value, list | tuple) else "one")
 _SiteBandwidths = Annotated[Sequence[Bandwidth], Tag("list")]
+
+_SITE_NAME: Final = re.compile(r"[\w-][\w .,'\N{RIGHT SINGLE QUOTATION MARK}&+()-]{0,39}")
+"""Without the signs of patterns and of links, such as `*`, `#` and `>`."""
 
 MAX_SITES: Final = 100
 BACKBONE: Final = "backbone"
@@ -141,9 +145,13 @@ def _backbone_links(sites: Sequence[str], bandwidth: Any, latency: _MatrixOrScal
 
 def _validate_site_names(sites: Sequence[str]) -> tuple[str, ...]:
     """Return the site names, validated for use in host and link names."""
+    sites = [unicodedata.normalize("NFC", site) for site in sites]
     for site in sites:
-        if re.fullmatch(r"[A-Za-z0-9_-]{1,40}", site) is None:
-            raise ValueError(f"sites: expected names of 1 to 40 of the characters A-Z a-z 0-9 _ -; got {site[:60]!r}")
+        if _SITE_NAME.fullmatch(site) is None:
+            raise ValueError(
+                f"sites: expected names of 1 to 40 letters, digits, _ and -, and after the first also blanks and "
+                f". , ' & + ( ); got {site[:60]!r}"
+            )
     if len(set(sites)) < len(sites):
         raise ValueError(f"sites: expected different names; got {next(s for s in sites if sites.count(s) > 1)!r} twice")
     return tuple(sites)

@@ -29,7 +29,7 @@ from psgdsim.data.language.tokenizer_files import AUTO_TOKENIZER, named_tokenize
 from psgdsim.data.language.tokens import Vocabulary
 from psgdsim.data.memory import within_memory
 from psgdsim.data.reading.files import is_documentation, list_data_files
-from psgdsim.data.reading.published_splits import COMPRESSION_SUFFIX, FileSplits, files_by_split, warn_of_test_file
+from psgdsim.data.reading.published_splits import COMPRESSION_SUFFIX, FileSplits, files_by_split, find_test_file
 from psgdsim.data.reading.table_files import TableFile, find_tables
 from psgdsim.data.source import DataProvenance
 from psgdsim.data.streams import some_rows
@@ -42,6 +42,8 @@ _TEXT_TABLES: Final = frozenset({".csv", ".tsv", ".json", ".jsonl", ".ndjson"})
 
 _NUM_TRIAL_CELLS: Final = 100
 """The first cells of a column, which show whether it has texts."""
+
+_NUM_REVIEWED_TOKENS: Final = 2**24
 
 GENERATED_NBYTES: Final = 300_000
 """The approximate length of the synthetic text [byte]."""
@@ -113,8 +115,13 @@ def text(
             else:
                 train, test = _texts_from_column(path, test_path, chosen, source, options)
             (tokens, ends), (held_out, _) = (_tokenize_texts(texts, vocabulary, end) for texts in (train, test))
+            vocabulary.review(tokens[:_NUM_REVIEWED_TOKENS])
         except ValueError as error:
             raise DatasetError(f"data text: {error}") from None
+        if path is not None and not test and test_share and (beside := find_test_file(Path(path))):
+            source.refuse(
+                f"{beside} would not be tested with: name it as data.test_path, or write `data.test_share: 0`"
+            )
         data = cut_into_rows(tokens, context, 0 if test else test_share, num_tokens, path or "text", stream=stream)
         if test and len(held_out) <= context:
             name = source.files["test"][0]
@@ -256,8 +263,6 @@ def _texts_from_files(
         if _is_table(Path(test_path), tokenizer):
             raise ValueError(f"{test_path}: expected plain text, as in {path}; got a table")
         splits = splits.with_test_files(_text_files(Path(test_path), tokenizer, source), source)
-    elif Path(path).is_file():
-        warn_of_test_file(Path(path), source)
     test = splits.choose_test_files(source)
     return [[_read_pieces(file, source)] for file in splits.train], [[_read_pieces(file, source)] for file in test]
 

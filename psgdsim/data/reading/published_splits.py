@@ -163,9 +163,3 @@ def find_test_file(file: Path) -> Path | None:
         return None
     others = (file.with_name(name) for name in names if name != file.name)
     return next(filter(Path.is_file, others), None)
-
-
-def warn_of_test_file(file: Path, source: DataProvenance) -> None:
-    """Refuse to split a file at random if the published test file is in the same folder."""
-    if (test := find_test_file(file)) is not None:
-        source.refuse(f"{test.name} beside {file} would not be read: name it as data.test_path")
