@@ -40,6 +40,7 @@ _FORMATS: Final = (
 """Where a folder holds a split in several formats, the first one is read."""
 
 _FORMAT_PRIORITIES: Final = {suffix: rank for rank, suffixes in enumerate(_FORMATS) for suffix in suffixes}
+_UNREAD_TABLES: Final = frozenset({".xls", ".xlsb", ".ods", ".dta", ".sav", ".sas7bdat", ".arff", ".orc", ".avro"})
 _NON_TABLE_FILE: Final = re.compile(r".*\.(png|jpe?g|gif|svg|pdf|html?|py|sh|r|ipynb|ya?ml|toml|log|zip|tar|tgz|docx?)")
 
 
@@ -95,9 +96,10 @@ def leaf_files(folder: Path, source: DataProvenance) -> list[Path]:
 def _list_tables(folder: Path, source: DataProvenance) -> list[Path]:
     files = list_data_files(folder, source)
     tables = [file for file in files if not is_documentation(file) and not _NON_TABLE_FILE.fullmatch(file.name.lower())]
-    # Beside a table in a known format, a .txt file is a note, unless it is LIBSVM data.
-    if any(_format_priority(file) < len(_FORMATS) for file in tables):
-        tables = [file for file in tables if _format_priority(file) < len(_FORMATS) or _is_libsvm(file)]
+    if known := [file for file in tables if _format_priority(file) < len(_FORMATS)]:
+        tables = [
+            file for file in tables if _format_priority(file) < len(_FORMATS) or _is_data_beside(file, known, source)
+        ]
     if not tables:
         got = format_list([file.name for file in files], 3) or "no files"
         raise ValueError(f"{folder}: expected tables in this folder, such as CSV or Parquet files; got {got}")
@@ -109,11 +111,18 @@ def _format_priority(file: Path) -> int:
     return _FORMAT_PRIORITIES.get(Path(COMPRESSION_SUFFIX.sub("", file.name)).suffix.lower(), len(_FORMATS))
 
 
-def _is_libsvm(file: Path) -> bool:
+def _is_data_beside(file: Path, known: Sequence[Path], source: DataProvenance) -> bool:
+    """Whether a file with another suffix, such as `.txt`, has further rows; most are notes."""
+    if file.suffix.lower() in _UNREAD_TABLES and _stem(file) not in map(_stem, known):
+        source.refuse(f"{file} is a table that psgdsim does not read: save it as CSV or Parquet, or move it away")
     try:
-        return detect_format(file) == "libsvm"
+        return detect_format(file) == "libsvm" or not _reason_to_skip(file, known)
     except ValueError:
         return False
+
+
+def _stem(file: Path) -> str:
+    return file.name.partition(".")[0]
 
 
 def _without_copies(files: Sequence[Path], source: DataProvenance) -> list[Path]:
@@ -131,7 +140,7 @@ def _without_copies(files: Sequence[Path], source: DataProvenance) -> list[Path]
 
 def _reason_to_skip(file: Path, used: Sequence[Path]) -> str:
     """Return why a file adds no rows to those that are used; empty if it does."""
-    if file.name.partition(".")[0] in {other.name.partition(".")[0] for other in used}:
+    if _stem(file) in map(_stem, used):
         return "another format is read"
     try:
         row = _first_row(file)
@@ -139,10 +148,10 @@ def _reason_to_skip(file: Path, used: Sequence[Path]) -> str:
         if file.suffix.lower() != ".json":  # JSON beside tables usually describes them
             raise
         return "not a table"
-    known = list(map(_first_row, used))
-    if 2 * len(row.keys() & known[0].keys()) < len(known[0]):
+    titles = _first_row(used[0]).keys()
+    if 2 * len(row.keys() & titles) <= len(titles):
         return "other columns"
-    return "another format is read" if row in known else ""
+    return "another format is read" if row in map(_first_row, used) else ""
 
 
 def _first_row(file: Path) -> dict[str, object]:

@@ -10,7 +10,7 @@ from typing import Annotated, Any, Final, Literal, NamedTuple
 
 from pydantic import Field
 
-from psgdsim.base.errors import DatasetError
+from psgdsim.base.errors import DatasetError, format_list
 from psgdsim.base.lazy import np
 from psgdsim.base.parts.aliases import also_called
 from psgdsim.base.parts.settings import DataPath, Label, Scale
@@ -49,6 +49,7 @@ MAX_NBYTES: Final = 2**32
 IMAGE_SUFFIXES: Final = frozenset(
     {".png", ".jpg", ".jpeg", ".jfif", ".gif", ".bmp", ".tif", ".tiff", ".webp", ".ppm", ".pgm", ".pbm", ".pnm"}
 )
+_UNREAD_SUFFIXES: Final = frozenset({".avif", ".cr2", ".dcm", ".dng", ".heic", ".heif", ".jp2", ".jxl", ".nef"})
 _TABLE_SUFFIXES: Final = (".arrow", ".parquet")
 
 CIFAR_SHAPE: Final = (3, 32, 32)
@@ -221,8 +222,17 @@ def _read_splits(path: Path, request: _ImageRequest) -> _ImageSplits:
     image_files = [file for file in files if file.suffix.lower() in IMAGE_SUFFIXES and file.parent != path]
     if not image_files:
         return _splits_from_arrays(path, _arrays_in_folder(path, files, request.source), request)
+    _refuse_unread_images(files, image_files, request.source)
     request.source.skip("no image in the folder of a class", sorted(set(files) - set(image_files)))
     return _read_image_folders(path, image_files, request)
+
+
+def _refuse_unread_images(files: Sequence[Path], images: Sequence[Path], source: DataProvenance) -> None:
+    """Refuse images in other formats, unless each has a copy that is read."""
+    copies = {image.with_suffix("") for image in images}
+    unread = [file for file in files if file.suffix.lower() in _UNREAD_SUFFIXES and file.with_suffix("") not in copies]
+    if unread:
+        source.refuse(f"psgdsim does not read the format of {format_list(unread, 3)}: save these as PNG or JPEG")
 
 
 def _read_leaf_files(files: Sequence[Path], request: _ImageRequest) -> LabelledImages:

@@ -269,7 +269,9 @@ def test_a_test_file_beside_the_table_is_used_and_watched(train, test):
 
 def test_a_folder_gives_the_rows_of_all_formats_once():
     frame = pd.DataFrame({"a": A, "y": ODD})
-    write("d/early.csv", **frame[:20])
+    write("d/early.csv", **frame[:10])
+    write("d/middle.txt", **frame[10:20])
+    Path("d/notes.txt").write_text("Collected in May, by hand.\n")
     write("d/copy.csv", **frame[20:])
     frame[20:].to_parquet("d/late.parquet", index=False)
     Path("d/about.json").write_text('{"version": 1}')
@@ -281,6 +283,9 @@ def test_files_that_would_not_be_read_are_refused():
     for name in ("train", "test", "2021", "2022", "2023"):
         write(f"d/{name}.csv", a=A, y=ODD)
     refused("most files are in no split", path="d")
+    write("e/2021.csv", a=A, y=ODD)
+    Path("e/2022.xls").write_bytes(b"\xd0\xcf\x11\xe0")
+    refused("2022.xls is a table that psgdsim does not read", path="e")
 
 
 # --- images ---------------------------------------------------------------------------------------------------
@@ -320,6 +325,8 @@ def test_class_folders_match_in_any_letter_case():
             Image.new("L", (2, 2)).save(f"{folder}/{number}.png")
     dataset = data.images(".").load(0, demand=DataDemand(1, 1))
     assert (dataset.class_names, dataset.test_targets.tolist()) == (("ILL", "NORMAL"), [1])
+    Path("train/ILL/2.heic").touch()
+    refused("does not read the format of .*2.heic", kind="images", path=".")
 
 
 # --- sites ----------------------------------------------------------------------------------------------------
