@@ -47,9 +47,9 @@ def test_an_optimizer_with_a_mode_for_evaluations_gets_a_warning(kind, said):
     ("lowest", "moments", "is_on", "num"),
     [(0, (0, 1), True, 0), (-0.5, (0, 1), True, 1), (0, (0.3, 0.2), True, 1), (-1, (0.3, 0.2), False, 0)],
 )
-def test_images_that_are_normalised_twice_get_a_warning(lowest, moments, is_on, num, tmp_path):
+def test_images_that_are_normalised_twice_are_refused(lowest, moments, is_on, num, tmp_path):
     from psgdsim.models.pytorch.hugging_face.images import ImagePreprocessor
 
     (tmp_path / "preprocessor_config.json").write_text(json.dumps({"image_mean": [0.5], "image_std": [0.5]}))
     problem = ModelContext(np.linspace(lowest, lowest + 1, 8).reshape(2, 2, 2), None, 2, pixel_moments=moments)
-    assert len(ImagePreprocessor(tmp_path, None, is_on=is_on).scale_warnings(problem)) == num
+    assert len(ImagePreprocessor(tmp_path, None, is_on=is_on).scale_problems(problem)) == num

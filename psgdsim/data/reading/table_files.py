@@ -115,8 +115,10 @@ def _is_data_beside(file: Path, known: Sequence[Path], source: DataProvenance) -
     """Whether a file with another suffix, such as `.txt`, has further rows; most are notes."""
     if file.suffix.lower() in _UNREAD_TABLES and _stem(file) not in map(_stem, known):
         source.refuse(f"{file} is a table that psgdsim does not read: save it as CSV or Parquet, or move it away")
+    best = min(map(_format_priority, known))
+    surely_read = [other for other in known if _format_priority(other) == best]
     try:
-        return detect_format(file) == "libsvm" or not _reason_to_skip(file, known)
+        return detect_format(file) == "libsvm" or not _reason_to_skip(file, surely_read)
     except ValueError:
         return False
 

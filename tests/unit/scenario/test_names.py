@@ -21,6 +21,7 @@ from psgdsim.report.html.dashboard import RUNS_PATH, DashboardPages
 from psgdsim.runs.site_check import check_site, pinning_line
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.names import NAME_PATTERN, file_stem
+from psgdsim.topologies import wan
 
 NAMES = ["St. Mary's", "Zürich, R&D (Inc.)", "東京"]
 
@@ -83,3 +84,8 @@ def test_a_terminal_that_lacks_a_letter_gets_its_code(monkeypatch):
     output.prepare_streams()
     stream.write("ö実")
     assert stream.buffer.getvalue() == b"\xf6\\u5b9f"
+
+
+def test_the_sites_of_a_wan_have_the_same_names():
+    network = wan(["St. Mary's", "Zu\N{COMBINING DIAERESIS}rich"], 1, bandwidth=1e9, latency=0.01).build(2)
+    assert network.hosts == ("St. Mary's.host0", "Zürich.host0")

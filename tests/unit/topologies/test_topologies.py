@@ -278,7 +278,7 @@ def test_torus_goes_dimension_by_dimension():
         (lambda: tree(10, 6, GIGA, MILLI), "levels: expected at most 100000 hosts in all; got 1000000"),
         (lambda: leaf_spine(1000, 1000, 1, GIGA, MILLI), "spines: expected at most 100000 links between switches"),
         (lambda: wan(**{**SITES, "sites": ["a", "b", "b"]}), "sites: expected different names; got 'b' twice"),
-        (lambda: wan(**{**SITES, "sites": ["a", "b c", "d"]}), "sites: expected names of 1 to 40"),
+        (lambda: wan(**{**SITES, "sites": ["a", "b*", "d"]}), "sites: expected names of 1 to 40"),
         (lambda: wan(**{**SITES, "hosts_per_site": [1]}), "hosts_per_site: expected one number for each of 3 sites"),
         (lambda: wan(**{**SITES, "latency": [[0.0] * 3] * 2}), "latency: expected 3 rows of 3, one for each site"),
         (lambda: wan(**{**SITES, "latency": [[None] * 3] * 3}), "latency: expected a time from site 'a' to 'b'"),
