@@ -69,9 +69,9 @@ class Request:
 
     @property
     def named_columns(self) -> list[str]:
-        """The columns that the table must have, besides those of `leave_out`."""
+        """The columns that the table must have, besides those of `leave_out` and `keep`."""
         single = (self.target, self.group, self.text, self.sort_by)
-        return [*self.as_text, *self.categories, *self.scales, *self.keep, *filter(None, single)]
+        return [*self.as_text, *self.categories, *self.scales, *filter(None, single)]
 
     def find_files(self, source: DataProvenance) -> FileSplits[TableFile]:
         """Return the files to read."""
@@ -175,7 +175,7 @@ class _TableReader:
     def __init__(self, request: Request) -> None:
         self.request, self.source = request, DataProvenance()
         self.splits = request.find_files(self.source)
-        self.names = KnownNames([*request.leave_out, *request.named_columns])
+        self.names = KnownNames([*request.leave_out, *request.keep, *request.named_columns])
         self.options = TableReadOptions(
             header=request.header,
             is_numeric=self._is_numeric,
@@ -191,7 +191,7 @@ class _TableReader:
         stated = arrow.read_stated_types(self.splits.train[0].path) if self.format == "arrow" else arrow.StatedTypes()
         self.categories = dict(zip(self.names.names_of(stated.categories), stated.categories.values(), strict=True))
         # As in pandas, an index labels the rows, and is no input.
-        used = {*request.named_columns} - {request.sort_by}
+        used = ({*request.named_columns} - {request.sort_by}) | {*request.keep}
         index = [name for name in self.names.names_of(stated.index_columns) if name not in used]
         self.leave_out = {*request.leave_out, *index}
         self.time_columns = self._left_out_time_columns() if request.is_series and self.leave_out else []
@@ -246,23 +246,26 @@ class _TableReader:
                 merge_spellings(column, table.matrix[:, place], table.num_train, listed, self.source)
 
     def _leave_out_row_numbers(self, table: EncodedTable) -> None:
-        inputs = [column for column in table.columns if column not in (table.target, table.group)]
-        inputs = [column for column in inputs if not column.is_left_out and column.name != self.request.text]
+        request = self.request
+        inputs = {
+            column: place
+            for place, column in enumerate(table.columns)
+            if column not in (table.target, table.group) and not column.is_left_out and column.name != request.text
+        }
         has_titles = self.format not in ("numpy", "libsvm")
-        has_others = len(inputs) > 1 or self.request.is_series
-        for column in inputs if has_titles and has_others else ():
-            if column.name in (*self.request.keep, *self.request.categories, *self.request.scales):
-                continue
-            place = table.columns.index(column)
+        has_others = len(inputs) > 1 or request.is_series
+        confirmed = {*request.keep, *request.categories, *request.scales}
+        for column, place in inputs.items():
+            may_leave_out = has_titles and has_others and column.name not in confirmed
             is_first = place == 0 and len(inputs) > 1
-            if numbers_the_rows(column, table.matrix[: table.num_train, place], is_first=is_first):
+            if may_leave_out and numbers_the_rows(column, table.matrix[: table.num_train, place], is_first=is_first):
                 column.is_left_out = True
                 self.source.guess(f"{format_value(column.name)} only numbers the rows, and is no input (keep)")
-        for column in (column for column in inputs if not column.is_left_out and len(column.codes) > MAX_CATEGORIES):
-            raise ValueError(
-                f"{table.path}: the column {format_value(column.name)} has {len(column.codes)} different texts; "
-                f"expected at most {MAX_CATEGORIES}: name it in leave_out or group"
-            )
+            elif len(column.codes) > MAX_CATEGORIES:
+                raise ValueError(
+                    f"{table.path}: the column {format_value(column.name)} has {len(column.codes)} different texts; "
+                    f"expected at most {MAX_CATEGORIES}: name it in leave_out or group"
+                )
 
     def _refuse_doubtful_targets(self, table: EncodedTable) -> None:
         """Refuse to drop rows whose target is infinite, or a mark that may be a class."""
@@ -281,7 +284,8 @@ class _TableReader:
     def _check_named_columns(self, file: TableFile, first: TableChunk) -> None:
         request = self.request
         needed = (self.target, *request.named_columns)
-        for name in needed if request.is_site else (*request.leave_out, *needed):
+        at_any_site = (*request.leave_out, *request.keep)
+        for name in needed if request.is_site else (*at_any_site, *needed):
             try:
                 check_column(file.path, first, name)
             except ValueError as error:

@@ -10,6 +10,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+from psgdsim.base.errors import MAX_NAME_LENGTH
 from psgdsim.base.io.files import read_json_object
 from psgdsim.base.io.model_metadata import METADATA_FILE, plain_spelling
 
@@ -42,7 +43,8 @@ def _former_columns(keys: Mapping[str, Any], described: Mapping[str, Any], input
     """Return the keys for the target, the inputs and the words that are spelled alike."""
     columns = described.get("inputs", {}).get("columns", {}).get("names")
     columns = columns or list(dict.fromkeys(name.partition("=")[0] for name in inputs))
-    former: dict[str, Any] = {} if keys.get("text") else {"keep": columns}
+    whole_titles = [name for name in columns if len(name) < MAX_NAME_LENGTH]  # a summary cuts longer ones
+    former: dict[str, Any] = {} if keys.get("text") else {"keep": whole_titles}
     if any(guess.startswith("the target is the last column") for guess in described.get("guesses", ())):
         former["target"] = described["target"].partition("; groups by ")[0].removesuffix(", a number")
     words = {

@@ -49,7 +49,7 @@ def load_data(
     scenario: Scenario,
     trained: ModelMetadata | None = None,
     access: SiteAccess | None = None,
-    **changes: bool,
+    **changes: Any,
 ) -> Dataset:
     """Return the data; as PyTorch's batches if the model has a custom loss, or the data has no other form.
 
@@ -63,7 +63,8 @@ def load_data(
     if scenario.data.sites:
         dataset = load_sites(scenario, access or SiteAccess(), align)
     else:
-        as_batches, demand = scenario.model.build().facts.has_own_loss, data_demand(scenario)._replace(**changes)  # type: ignore[arg-type]
+        as_batches = scenario.model.build().facts.has_own_loss
+        demand = data_demand(scenario)._replace(**changes)
         if trained is not None and trained.inputs is not None:  # such weights expect scaled inputs
             demand = demand._replace(takes_arrays=False)
         dataset = align(data_spec(scenario).load(scenario.seed, as_batches=as_batches, demand=demand))
