@@ -1,11 +1,12 @@
 """What does it cost to open a table that is streamed, in time and memory, against reading it whole?
 
     python benchmarks/large_tables.py [--rows 200000] [--columns 100] [--formats csv,parquet,jsonl]
+    python benchmarks/large_tables.py --against-pandas --rows 1000000 [--repeat 3]
 
 The table has random numbers with 6 decimals. Each reader runs in a new process. Memory is the highest `RssAnon` of
 Linux that is seen: pages of mapped files do not count, for the system takes them back when it needs them. The peer is
 pyarrow's reader. psgdsim reads each file twice: with an empty cache of parsed tables, and from that cache.
-`imports` is a process that only imports what that needs.
+`imports` is a process that only imports what that needs. `tables_in_pandas.py` describes the second command.
 """
 
 from __future__ import annotations
@@ -65,7 +66,14 @@ def main() -> None:
     parser.add_argument("--rows", type=int, default=200_000)
     parser.add_argument("--columns", type=int, default=100)
     parser.add_argument("--formats", default="csv")
+    parser.add_argument("--against-pandas", action="store_true")
+    parser.add_argument("--repeat", type=int, default=3)
     options = parser.parse_args()
+    if options.against_pandas:
+        from tables_in_pandas import compare
+
+        print_results(compare(options.rows, options.repeat), rows=options.rows, repeat=options.repeat)
+        return
     rows = np.random.default_rng(0).normal(size=(options.rows, options.columns)).round(6)
     results = {}
     for form in options.formats.split(","):

@@ -93,11 +93,6 @@ def large_tables(results):
     assert results["csv"].keys() == {"file_MiB", "psgdsim", "cached", "peer", "imports"}
 
 
-def million_rows(results):
-    assert list(results) == ["numbers", "mixed", "commas"]
-    assert results["mixed"].keys() == {"file_MiB", "psgdsim", "pandas_c", "pandas_pyarrow"}
-
-
 def peers(rows):
     [row] = rows
     assert (row["clients"], len(row["psgdsim_round_s"]), "ratio" in row) == (2, 1, False)
@@ -210,7 +205,6 @@ TINY = {
     "many_cores.py": ("--cores 16 --workers 2", many_cores),
     "many_learners.py": ("methods --workers 40 --steps 2 --only gossip", many_learners),
     "many_ranks.py": ("errors --sizes 20 --methods 'plain ring'", many_ranks),
-    "million_rows.py": ("--rows 100 --repeat 1", million_rows),
     # The gate does not install FedJAX, pfl-research and Flower (3 GB), so only psgdsim's side runs.
     "peers/run.py": ("fedjax --without-peers --clients 2 --pairs 1 --rounds 2", peers),
     "plan_quality.py": ("digits --variant 'local SGD 4' --seeds 1 --rates 1 --target 0.5 --emulate 1", plan_quality),
@@ -303,3 +297,11 @@ def test_a_benchmark_runs_at_a_tiny_size(script, bin_folder, tmp_path):
         server_rules,
     )
     check(ended.stdout if is_text else json.loads(ended.stdout)["results"])
+
+
+def test_large_tables_are_timed_against_pandas(bin_folder, tmp_path):
+    arguments = FOLDER / "large_tables.py", "--against-pandas", "--rows", "100", "--repeat", "1"
+    command = [bin_folder / "python", "-c", AS_SCRIPT, *arguments]
+    results = json.loads(subprocess.run(command, cwd=tmp_path, capture_output=True, check=True).stdout)["results"]
+    assert list(results) == ["numbers", "mixed", "commas"]
+    assert results["mixed"].keys() == {"file_MiB", "psgdsim", "pandas_c", "pandas_pyarrow"}

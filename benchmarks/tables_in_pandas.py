@@ -1,6 +1,4 @@
-"""How long does it take from a CSV file of a million rows to a model's inputs, against pandas?
-
-    python benchmarks/million_rows.py [--rows 1000000] [--repeat 3]
+"""The time from a CSV file to a model's inputs, against pandas, for `large_tables.py --against-pandas`.
 
 Each reader runs in a new process, imports included, and psgdsim has an empty cache. Both split off a fifth of the rows
 for testing, scale the numbers, encode words one-hot and dates as seconds, and end with float32. pandas is told the
@@ -9,7 +7,6 @@ separator, the decimal mark, the dates and the row of totals; psgdsim finds them
 
 from __future__ import annotations
 
-import argparse
 import os
 import resource
 import subprocess
@@ -20,7 +17,6 @@ from pathlib import Path
 
 import numpy as np
 import pandas as pd
-from timing import print_results
 
 OURS = "from psgdsim.data import table; table(path, stream=False).load(0)"
 PANDAS = """
@@ -73,25 +69,17 @@ def measure(code: str) -> tuple[float, float]:
     return wall, after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime
 
 
-def main() -> None:
-    """Measure and print JSON."""
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--rows", type=int, default=1_000_000)
-    parser.add_argument("--repeat", type=int, default=3)
-    options = parser.parse_args()
+def compare(num_rows: int, num_repeats: int) -> dict[str, dict]:
+    """Return the times of each reader on each table."""
     results = {}
     with tempfile.TemporaryDirectory() as folder:
-        write_tables(Path(folder), options.rows)
+        write_tables(Path(folder), num_rows)
         for name, keys in PANDAS_OPTIONS.items():
             path = Path(folder, f"{name}.csv")
             readers = {"psgdsim": OURS} | {f"pandas_{each}": f"engine = {each!r}{PANDAS}" for each in ("c", "pyarrow")}
             start = f"path = {str(path)!r}; options = {keys!r}; "
-            times = [[measure(start + code) for code in readers.values()] for _ in range(options.repeat)]
+            times = [[measure(start + code) for code in readers.values()] for _ in range(num_repeats)]
             least = np.min(times, axis=0).round(2).tolist()
             found = {reader: {"seconds": wall, "cpu": cpu} for reader, (wall, cpu) in zip(readers, least, strict=True)}
             results[name] = {"file_MiB": path.stat().st_size >> 20, **found}
-    print_results(results, **vars(options))
-
-
-if __name__ == "__main__":
-    main()
+    return results
