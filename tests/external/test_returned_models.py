@@ -150,6 +150,23 @@ def test_a_prediction_does_not_depend_on_its_batch_and_an_export_takes_the_same_
     assert_run_loss(run, exported(samples.permute(0, 3, 1, 2)), Y[NUM_TRAIN:])
 
 
+def test_a_module_that_cannot_be_copied_is_scaled_once_in_each_call():
+    class WithClosure(nn.Module):
+        def __init__(self):
+            super().__init__()
+            self.layer = layer = nn.Linear(2, 3)
+            self.call = lambda inputs: layer(inputs)  # noqa: PLW0108
+
+        def forward(self, inputs):
+            return self.call(inputs)
+
+    net = WithClosure()
+    run = train(from_torch(lambda: net), pd.DataFrame(VITALS), Y)
+    for _ in range(2):
+        assert_run_loss(run, run.module()(VITALS[NUM_TRAIN:]), Y[NUM_TRAIN:])
+    assert not net._forward_pre_hooks
+
+
 def test_whole_numbers_become_floats_for_a_recurrent_module():
     class Recurrent(nn.GRU):
         def forward(self, inputs):

@@ -5,6 +5,7 @@ A run scales columns and pixels, encodes words, and numbers classes. These hooks
 
 from __future__ import annotations
 
+import copy
 from collections.abc import Callable, Mapping, MutableMapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
@@ -123,6 +124,14 @@ def _as_tensor(samples: Any) -> Tensor:
         return samples
     array = samples.astype(float).filled(np.nan) if np.ma.is_masked(samples) else samples
     return torch.from_numpy(np.array(array))
+
+
+def with_own_hooks(module: Any) -> Any:
+    """Return a module with the same layers, on which hooks can be registered without changing the original."""
+    twin = object.__new__(type(module))
+    hooks = {name: copy.copy(value) for name, value in vars(module).items() if name.startswith("_forward_")}
+    vars(twin).update(vars(module) | hooks)
+    return twin
 
 
 @dataclass(frozen=True)

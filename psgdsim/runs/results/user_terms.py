@@ -25,6 +25,7 @@ MAX_LABEL: Final = 1000
 def with_user_terms(module: Any, task: Task, data_keys: Mapping[str, Any]) -> Any:
     """Return a task's module, with hooks that take the user's samples and give the user's targets."""
     data = task.dataset
+    module = user_samples.with_own_hooks(module)  # a module that cannot be copied is the user's own object
     if (convert_outputs := _output_conversion(module, task)) is not None:
         module.register_forward_hook(user_samples.OutputHook(convert_outputs))
     convert_inputs: Callable[[Any], Any] | None
