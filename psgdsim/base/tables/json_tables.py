@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import itertools
 import json
 import re
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import Any, Final
+
+import pydantic_core
 
 from psgdsim.base.errors import format_value
 from psgdsim.base.tables import cells, leaf
@@ -30,7 +33,7 @@ _BLOCK_LENGTH: Final = 2**22
 """A longer array of objects is read in blocks of this length [character]."""
 
 _LINES_LENGTH: Final = 2**16
-"""So many characters of JSON lines are parsed at once; their objects fit the CPU's cache."""
+"""JSON lines are parsed in blocks of this length, whose objects fit the CPU's cache [character]."""
 
 _ARRAY_START: Final = re.compile(r"\s*\[\s*\{")
 _AFTER_ROW: Final = re.compile(r"\s*(?:(,)\s*(?=\S)|\]\s*\Z)")
@@ -74,7 +77,7 @@ def _records_to_chunks(records: _RecordSource, options: TableReadOptions) -> Ite
     for chunk in chunk_rows(records()):
         columns: dict[str, Cells] = {}
         for name, first in firsts.items():
-            values: list[Any] = [record.get(name) for record in chunk]
+            values: list[Any] = list(map(dict.get, chunk, itertools.repeat(name)))
             if options.keeps_values:
                 columns[name] = values
                 continue
@@ -103,18 +106,26 @@ def _iter_json_lines(lines: TextFileLines) -> Iterator[tuple[_Record, int]]:
     for block in lines.read_in_blocks(min(cells.CHUNK_NBYTES, _LINES_LENGTH)):
         texts = block.removesuffix("\n").split("\n")
         filled = list(filter(str.strip, texts))
-        records = _parse_json(f"[{','.join(filled)}]")  # one call for many lines is twice as fast
+        records = _parse_lines_at_once(filled)
         if not _is_list_of(records, dict) or len(records) != len(filled):
-            number, text = _first_bad_line(texts, first_number)
-            raise ValueError(f"{number}: expected an object of JSON in each line; got {format_value(text.strip())}")
+            records = [_parse_line(number, text) for number, text in enumerate(texts, first_number) if text.strip()]
         yield from zip(records, map(len, filled), strict=True)
         first_number += len(texts)
 
 
-def _first_bad_line(texts: list[str], first_number: int) -> tuple[int, str]:
-    numbered = enumerate(texts, first_number)
-    bad = ((number, text) for number, text in numbered if text.strip() and type(_parse_json(text)) is not dict)
-    return next(bad, (first_number, texts[0]))  # the brackets around the lines may be one level too many
+def _parse_lines_at_once(texts: list[str]) -> Any:
+    """Return the values in lines, several times as fast as `json` does; None after an error, whose line is unknown."""
+    try:
+        return pydantic_core.from_json(f"[{','.join(texts)}]", cache_strings="keys")
+    except ValueError:
+        return None
+
+
+def _parse_line(number: int, text: str) -> _Record:
+    record: _Record = _parse_json(text)
+    if type(record) is not dict:
+        raise ValueError(f"{number}: expected an object of JSON in each line; got {format_value(text.strip())}")
+    return record
 
 
 def _is_long_array(lines: TextFileLines) -> bool:
