@@ -9,6 +9,8 @@ import pytest
 
 from psgdsim.data import chat, report
 from psgdsim.data.language import chat_reading, chat_tokens
+from psgdsim.data.language.messages import Conversation
+from psgdsim.data.language.template_limits import TemplateLimits
 from psgdsim.data.language.tokens import Vocabulary
 from psgdsim.data.source import DataProvenance
 from psgdsim.errors import PsgdsimError
@@ -93,6 +95,24 @@ def load(folder, template, rows, **keys):
             ["call f <end>", "one <end>"],
             ["<end>"],
         ),
+        (
+            each(refusing("m.role == 'tool' and m.tool_call_id|length != 9") + HEAD + TEXT + "<end>"),
+            WITH_TOOL[:4],
+            ["call f <end>", "one <end>"],
+            ["<end>"],
+        ),
+        (
+            each(refusing("m.tool_calls and m.tool_calls[0].function.arguments != '{}'") + HEAD + TEXT + "<end>"),
+            WITH_TOOL[:4],
+            ["call f <end>", "one <end>"],
+            ["<end>"],
+        ),
+        (
+            each(refusing("m.role == 'system' and not loop.first") + HEAD + TEXT + "<end>"),
+            [*TALK[:2], said("system", "rules"), *TALK[2:]],
+            ["one <end>", "two <end>"],
+            ["<end>"],
+        ),
     ],
     ids=[
         "end after the mark",
@@ -104,6 +124,9 @@ def load(folder, template, rows, **keys):
         "output in the turn",
         "no system",
         "no tool",
+        "strict ids",
+        "arguments as text",
+        "system only first",
     ],
 )
 def test_an_answer_is_learnt_with_its_end_and_nothing_else(template, messages, learnt, stops, tmp_path):
@@ -129,6 +152,16 @@ def test_a_system_message_that_the_template_would_drop_goes_to_the_user(tmp_path
     assert data.source.refusals == data.source.warnings == []
 
 
+def test_a_template_that_needs_tools_keeps_the_system_message():
+    def render(tools, messages):
+        if not tools:
+            raise ValueError
+        return " ".join(message["content"] for message in messages)
+
+    conversation = Conversation([said("system", "rules"), *TALK[:2]], [2])
+    assert TemplateLimits(render, writes_calls=True).fit(conversation, DataProvenance()) == conversation
+
+
 @pytest.mark.parametrize(
     ("turn", "messages", "omitted"),
     [
@@ -142,7 +175,7 @@ def test_other_dropped_text_is_refused(turn, messages, omitted, tmp_path):
 
 
 def test_the_templates_own_error_is_quoted(tmp_path):
-    template = each(refusing("m.role == 'tool' and m.tool_call_id|length != 9") + HEAD + TEXT + "<end>")
+    template = each(refusing("m.content == 'out'") + HEAD + TEXT + "<end>")
     with pytest.raises(PsgdsimError, match=r'row 1: the chat template refuses it with "no": .*data\.template: false'):
         load(tmp_path, template, [WITH_TOOL])
 

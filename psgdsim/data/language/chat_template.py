@@ -17,6 +17,7 @@ from typing import Any, Final, NamedTuple
 
 from psgdsim.base.errors import format_value
 from psgdsim.data.language.messages import ChatMessage, Conversation
+from psgdsim.data.language.template_limits import PLACEHOLDER, PROBE_QUESTION, TemplateLimits
 from psgdsim.data.language.tool_calls import call_names, with_last_call_renamed
 from psgdsim.data.source import DataProvenance
 
@@ -31,29 +32,8 @@ TEMPLATE_DATE: Final = date(2024, 7, 26)
 
 _DATE_DIRECTIVES: Final = [f"%{letter}" for letter in "aAbBdHIjmMpSyY"]
 
-_PLACEHOLDER: Final = "\ue000"
-"""A private-use character that replaces a message, to locate the message in the rendered text."""
-
 _GENERATION_TAG: Final = re.compile(r"\{%-?\s*generation\s*-?%\}")
-_PROBE_QUESTION: Final = {"role": "user", "content": "?"}
-_PROBE_ANSWER: Final = {"role": "assistant", "content": _PLACEHOLDER}
-_PROBE_REPLY: Final = {"role": "assistant", "content": "!"}
-_PROBE_CALL: Final = {"type": "function", "id": "call00000", "function": {"name": "f", "arguments": {}}}
-_PROBE_FUNCTION: Final = {"name": "f", "description": "f", "parameters": {"type": "object", "properties": {}}}
-_ROLE_PROBES: Final = {
-    "system": Conversation([{"role": "system", "content": _PLACEHOLDER}, _PROBE_QUESTION, _PROBE_REPLY], []),
-    "tool": Conversation(
-        [
-            _PROBE_QUESTION,
-            {"role": "assistant", "content": "", "tool_calls": [_PROBE_CALL]},
-            {"role": "tool", "content": _PLACEHOLDER, "tool_call_id": _PROBE_CALL["id"], "name": "f"},
-            _PROBE_REPLY,
-        ],
-        [],
-        tools=[{"type": "function", "function": _PROBE_FUNCTION}],
-    ),
-}
-"""For each role that some templates lack, a conversation in which that role says the placeholder."""
+_PROBE_ANSWER: Final = {"role": "assistant", "content": PLACEHOLDER}
 
 _NUM_MATCHED_CHARS: Final = 16
 """The number of characters matched at either end of a message to confirm that the message was rendered."""
@@ -97,9 +77,9 @@ class ChatTemplate:
         added = sorted((token for token in tokenizer.get_added_vocab() if token.strip() and token in used), key=len)
         self._special_tokens = tuple(reversed(added))
         self._lacks_end_token = not any(token in closing for token in self._special_tokens)
-        self._missing_roles = [role for role, probe in _ROLE_PROBES.items() if not self._writes_placeholder(probe)]
+        self._limits = TemplateLimits(self._render_text, writes_calls=self.writes_calls)
         with contextlib.suppress(ValueError):  # the end of a turn is needed even if all answers are cut
-            self.render_with_spans(Conversation([_PROBE_QUESTION, _PROBE_ANSWER], [1]), 2**20)
+            self.render_with_spans(Conversation([PROBE_QUESTION, _PROBE_ANSWER], [1]), 2**20)
 
     def render_with_spans(self, conversation: Conversation, limit: int) -> RenderedChat:
         """Return the text of a conversation, and the spans to learn, at least in the first `limit` characters.
@@ -107,7 +87,7 @@ class ChatTemplate:
         Raises:
             ValueError: the template rejects the conversation.
         """
-        conversation = self._with_known_roles(conversation)
+        conversation = self._limits.fit(conversation, self._source)
         text, marks = self._render(
             conversation.tools, conversation.messages, return_assistant_tokens_mask=self._has_marks
         )
@@ -125,27 +105,13 @@ class ChatTemplate:
                 self.stops.update(self._trailing_tokens(text[start:end])[:1])
         return RenderedChat(text, spans, omitted)
 
-    def _writes_placeholder(self, probe: Conversation) -> bool:
-        messages = probe.messages if self.writes_calls else probe.with_calls_as_text().messages
-        try:
-            return _PLACEHOLDER in self._render_text(probe.tools, messages)
-        except ValueError:
-            return False
-
-    def _with_known_roles(self, conversation: Conversation) -> Conversation:
-        for role in self._missing_roles:
-            if any(message["role"] == role for message in conversation.messages):
-                self._source.guess(f"the chat template has no role {role}, so the user says these messages")
-                conversation = conversation.without_role(role)
-        return conversation
-
     def _omitted_message(self, conversation: Conversation, text: str) -> str:
         for index, message in enumerate(conversation.messages):
             content = message["content"].strip()
             if content[:_NUM_MATCHED_CHARS] in text or content[-_NUM_MATCHED_CHARS:] in text:
                 continue
             # The content may only be escaped.
-            if _PLACEHOLDER not in self._render_replaced(conversation, index, message | {"content": _PLACEHOLDER}):
+            if PLACEHOLDER not in self._render_replaced(conversation, index, message | {"content": PLACEHOLDER}):
                 return f"the {message['role']} message {format_value(content)}"
         return ""
 
@@ -171,7 +137,7 @@ class ChatTemplate:
     def _end_of_text(self, conversation: Conversation, index: int, text: str) -> int:
         tail = _split_at_placeholder(self._render_replaced(conversation, index, _PROBE_ANSWER))[1]
         end = len(text) - _common_prefix_length(text[::-1], tail[::-1])
-        closing = self._render_replaced(conversation, index, _PROBE_ANSWER, is_last=True).rpartition(_PLACEHOLDER)[2]
+        closing = self._render_replaced(conversation, index, _PROBE_ANSWER, is_last=True).rpartition(PLACEHOLDER)[2]
         # Some templates end the last turn with another special token than the earlier ones.
         special = [len(token) for token in self._special_tokens if closing and text.startswith(token, end)]
         return end + max([self._whole_token_overlap(text[end:], closing), *special])
@@ -180,9 +146,9 @@ class ChatTemplate:
         """Return the end of a turn with tool calls; a template may include the tool outputs in that turn."""
         if not (names := call_names(conversation.messages[index])):
             return None
-        marked = with_last_call_renamed(conversation.messages[index], names[-1] + _PLACEHOLDER)
-        head, mark, _ = self._render_replaced(conversation, index, marked).partition(_PLACEHOLDER)
-        closing = self._render_replaced(conversation, index, marked, is_last=True).partition(_PLACEHOLDER)[2]
+        marked = with_last_call_renamed(conversation.messages[index], names[-1] + PLACEHOLDER)
+        head, mark, _ = self._render_replaced(conversation, index, marked).partition(PLACEHOLDER)
+        closing = self._render_replaced(conversation, index, marked, is_last=True).partition(PLACEHOLDER)[2]
         if mark and text.startswith(head):
             return len(head) + self._whole_token_overlap(text[len(head) :], closing)
         return None
@@ -217,7 +183,7 @@ class ChatTemplate:
         """Return the text and the end of a turn, such that the turn ends with a stop token."""
         eos = self._tokenizer.eos_token or ""
         if not self._lacks_end_token:
-            before, separator, after = text[start:end].rpartition(eos or _PLACEHOLDER)
+            before, separator, after = text[start:end].rpartition(eos or PLACEHOLDER)
             has_next_prompt = bool(separator and self._trailing_tokens(after))  # Command's template always writes one
             return text, start + len(before + eos) if has_next_prompt else end
         if opening := self._leading_token(text[end:]):
@@ -245,11 +211,11 @@ class ChatTemplate:
         """Return the text that follows an answer, if messages with these roles come next."""
         try:
             text = self._render_text(
-                None, [_PROBE_QUESTION, _PROBE_ANSWER, *(_PROBE_QUESTION | {"role": role} for role in roles)]
+                None, [PROBE_QUESTION, _PROBE_ANSWER, *(PROBE_QUESTION | {"role": role} for role in roles)]
             )
         except ValueError:
             return ""
-        return text.partition(_PLACEHOLDER)[2]
+        return text.partition(PLACEHOLDER)[2]
 
     # --- transformers -----------------------------------------------------------------------------------------
 
@@ -290,7 +256,7 @@ def _generated_spans(text: str, turn: Span, marks: list[Span]) -> list[Span]:
 
 
 def _split_at_placeholder(text: str) -> tuple[str, str]:
-    head, mark, tail = text.rpartition(_PLACEHOLDER)
+    head, mark, tail = text.rpartition(PLACEHOLDER)
     if not mark:
         raise ValueError(f"the chat template leaves out an answer: {WITHOUT_TEMPLATE}")
     return head, tail

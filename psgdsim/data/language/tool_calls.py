@@ -3,13 +3,19 @@
 from __future__ import annotations
 
 import contextlib
+import copy
+import itertools
 import json
-from typing import Any, TypeGuard
+from collections.abc import Iterator
+from typing import Any, Final, TypeGuard
 
 from psgdsim.base.errors import format_value
 
 Tool = dict[str, Any]
 """A function's description or call, under the key `function`."""
+
+SHORT_ID_LENGTH: Final = 9
+"""The only length of a call's id that Mistral's templates accept."""
 
 
 def parse_tools(tools: Any) -> Any:
@@ -76,3 +82,39 @@ def with_calls_as_text(message: dict[str, Any]) -> dict[str, Any]:
     calls = (json.dumps(call["function"], ensure_ascii=False, default=str) for call in message["tool_calls"])
     others = {key: value for key, value in message.items() if key != "tool_calls"}
     return others | {"content": "\n".join(filter(None, [message["content"], *calls]))}
+
+
+def with_text_arguments(message: dict[str, Any]) -> dict[str, Any]:
+    """Return a message with the arguments of its tool calls as texts of JSON."""
+    if "tool_calls" not in message:
+        return message
+    calls = copy.deepcopy(message["tool_calls"])
+    for call in calls:
+        if not isinstance(arguments := call["function"].get("arguments", ""), str):
+            call["function"]["arguments"] = json.dumps(arguments, ensure_ascii=False, default=str)
+    return message | {"tool_calls": calls}
+
+
+def call_ids(messages: list[dict[str, Any]]) -> Iterator[object]:
+    """Yield the id of each call and of each tool's output; None where there is none."""
+    for message in messages:
+        yield from (call.get("id") for call in message.get("tool_calls", ()))
+        if message["role"] == "tool":
+            yield message.get("tool_call_id")
+
+
+def with_short_ids(messages: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Return messages whose calls are numbered; an output without a known id answers the first open call."""
+    new_ids = (f"call{number:05d}" for number in itertools.count())
+    open_calls: list[tuple[object, str]] = []  # each with its old and its new id
+    numbered = []
+    for message in messages:
+        changes: dict[str, Any] = {}
+        if calls := message.get("tool_calls"):
+            open_calls = [(call.get("id"), next(new_ids)) for call in calls]
+            changes["tool_calls"] = [call | {"id": new} for call, (_, new) in zip(calls, open_calls, strict=True)]
+        elif message["role"] == "tool" and open_calls:
+            matches = (index for index, (old, _) in enumerate(open_calls) if old == message.get("tool_call_id"))
+            _, changes["tool_call_id"] = open_calls.pop(next(matches, 0))
+        numbered.append(message | changes)
+    return numbered
