@@ -25,7 +25,8 @@ from psgdsim.data.streams import some_rows
 from psgdsim.data.summaries import ClassSummary
 from psgdsim.data.tabular.missing import record_missing
 from psgdsim.data.tabular.moments import ColumnMoments, column_moments, scaling_moments, without_rare_values
-from psgdsim.data.tabular.reading import Request, read_table
+from psgdsim.data.tabular.reading import read_table
+from psgdsim.data.tabular.request import Request
 from psgdsim.data.tabular.review import review_columns
 from psgdsim.data.tabular.samples import SortBy, choose_samples
 from psgdsim.data.tabular.store import ColumnEncoder

@@ -8,7 +8,7 @@ from typing import Final
 from psgdsim.base.errors import format_list
 from psgdsim.base.lazy import np
 from psgdsim.data.streams import row_chunks
-from psgdsim.data.tabular.reading import EncodedTable
+from psgdsim.data.tabular.request import EncodedTable
 from psgdsim.data.tabular.store import ColumnEncoder
 
 MAX_NAMED_COLUMNS: Final = 20

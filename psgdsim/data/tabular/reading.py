@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import contextlib
-import hashlib
 import itertools
 import math
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from psgdsim.base.errors import DatasetError, SiteError, format_value
 from psgdsim.base.lazy import np
@@ -19,103 +18,18 @@ from psgdsim.base.tables.cells import MISSING_TEXT, TableChunk, TableReadOptions
 from psgdsim.base.tables.formats import detect_format
 from psgdsim.base.tables.reading import check_column, read_chunks
 from psgdsim.data.reading import cache as table_cache
-from psgdsim.data.reading.published_splits import FileSplits
-from psgdsim.data.reading.table_files import TableFile, find_tables
+from psgdsim.data.reading.table_files import TableFile
 from psgdsim.data.source import DataProvenance
-from psgdsim.data.tabular.repairs import has_identifier_title, merge_spellings, numbers_the_rows
+from psgdsim.data.tabular import repairs
+from psgdsim.data.tabular.request import MAX_CATEGORIES, EncodedTable, Request
 from psgdsim.data.tabular.store import ColumnEncoder, infer_column_kind, store_rows
 from psgdsim.data.tabular.titles import TIME_NAMES, KnownNames, named_target
-
-MAX_CATEGORIES: Final = 1000
-"""The maximum number of distinct texts in a feature column; each becomes an input."""
 
 _DOUBTFUL_MARKS: Final = frozenset({"na", "n/a", "-", "null"})
 """Marks of missing values that are also the names of classes, such as North America."""
 
-_MAX_DOUBTFUL_SHARE: Final = 0.02
-"""More rows than this with such a mark as their target may well be a class."""
-
 _HIDDEN_LABELS: Final = frozenset({"-1", "-1.0"})
 """The label of every test sample in data sets that do not publish test labels."""
-
-
-@dataclass(frozen=True)
-class Request:
-    """The arguments of `table` that determine which data is read.
-
-    A site's table may lack columns that are left out, and `indices` are the LIBSVM features of all sites.
-    """
-
-    path: str
-    test_path: str | None
-    header: bool | None
-    target: str | None
-    group: str | None
-    leave_out: Sequence[str]
-    as_text: Sequence[str]
-    has_classes: bool
-    is_series: bool
-    text: str | None = None
-    quoting: bool | None = None
-    classes: Sequence[str] = ()
-    categories: Mapping[str, Sequence[str]] = field(default_factory=dict)
-    scales: Mapping[str, tuple[float, float]] = field(default_factory=dict)
-    is_site: bool = False
-    indices: range | None = None
-    has_numbers: bool = False  # to predict
-    keep: Sequence[str] = ()
-    sort_by: str | None = None
-    looks_beside: bool = False  # for a test file
-
-    @property
-    def named_columns(self) -> list[str]:
-        """The columns that the table must have, besides those of `leave_out` and `keep`."""
-        single = (self.target, self.group, self.text, self.sort_by)
-        return [*self.as_text, *self.categories, *self.scales, *filter(None, single)]
-
-    def find_files(self, source: DataProvenance) -> FileSplits[TableFile]:
-        """Return the files to read."""
-        return find_tables(self.path, self.test_path, source, looks_beside=self.looks_beside)
-
-    def with_written(
-        self, classes: Sequence[str], categories: Mapping[str, Sequence[str]], scales: Mapping[str, tuple[float, float]]
-    ) -> Request:
-        """Return the request with the scenario's classes, categories and scales."""
-        words = {name: tuple(map(str, texts)) for name, texts in categories.items()}
-        return replace(self, classes=tuple(map(str, classes)), categories=words, scales=dict(scales))
-
-
-class EncodedTable(NamedTuple):
-    """The needed columns, and the matrix of rows from `store_rows`; the held-out rows come last."""
-
-    path: str
-    matrix: np.ndarray
-    num_train: int
-    columns: list[ColumnEncoder]
-    target: ColumnEncoder
-    group: ColumnEncoder | None
-    decimal_mark: str
-    source: DataProvenance
-    cache_entry: Path | None = None  # in the cache
-    left_out: Sequence[str] = ()  # the columns of `leave_out` that the table has
-    is_sparse: bool = False  # an absent column is 0
-    class_order: Sequence[str] = ()  # if the target's type states one
-
-    def values(self, column: ColumnEncoder) -> np.ndarray:
-        """Return one column of the matrix."""
-        return self.matrix[:, self.columns.index(column)].copy()
-
-    def statistics(self, compute: Callable[..., Sequence[np.ndarray]], rows: np.ndarray) -> Sequence[np.ndarray]:
-        """Return `compute(matrix, rows)`, arrays of float64; the result is cached if the table is cached."""
-        if self.cache_entry is None:
-            return compute(self.matrix, rows)
-        key = self.cache_entry.name, compute.__qualname__, np.__version__, hashlib.sha256(rows.tobytes()).hexdigest()
-        cached = table_cache.get_or_compute(key, lambda: [array.tolist() for array in compute(self.matrix, rows)])
-        return [np.array(values, float) for values in cached]
-
-    def error(self, message: str) -> DatasetError:
-        """Return an error about this table."""
-        return DatasetError(f"data table: {self.path}: {message}")
 
 
 def read_table(request: Request) -> EncodedTable:
@@ -231,55 +145,11 @@ class _TableReader:
         grouping = columns[group] if group else None
         table = EncodedTable(request.path, matrix, num_train, encoders, target, grouping, first.decimal_mark, source)
         left_out = [name for name in request.leave_out if name in first.columns]
-        self._merge_spellings(table)
-        self._leave_out_row_numbers(table)
-        self._refuse_doubtful_targets(table)
+        repairs.merge_spellings(table, request)
+        repairs.leave_out_row_numbers(table, request, has_titles=self.format not in ("numpy", "libsvm"))
+        repairs.refuse_doubtful_targets(table, request, self.doubtful_marks)
         class_order = () if request.is_site else self.categories.get(self.target, ())
         return table._replace(left_out=left_out, is_sparse=self.options.indices is not None, class_order=class_order)
-
-    def _merge_spellings(self, table: EncodedTable) -> None:
-        request = self.request
-        for place, column in enumerate(table.columns):
-            are_categories = column is not table.group and column.name != request.text and not column.is_left_out
-            if column.kind == "text" and are_categories:
-                listed = request.classes if column is table.target else request.categories.get(column.name, ())
-                merge_spellings(column, table.matrix[:, place], table.num_train, listed, self.source)
-
-    def _leave_out_row_numbers(self, table: EncodedTable) -> None:
-        request = self.request
-        inputs = {
-            column: place
-            for place, column in enumerate(table.columns)
-            if column not in (table.target, table.group) and not column.is_left_out and column.name != request.text
-        }
-        has_titles = self.format not in ("numpy", "libsvm")
-        has_others = len(inputs) > 1 or request.is_series
-        confirmed = {*request.keep, *request.categories, *request.scales}
-        for column, place in inputs.items():
-            may_leave_out = has_titles and has_others and column.name not in confirmed
-            is_first = place == 0 and len(inputs) > 1
-            if may_leave_out and numbers_the_rows(column, table.matrix[: table.num_train, place], is_first=is_first):
-                column.is_left_out = True
-                self.source.guess(f"{format_value(column.name)} only numbers the rows, and is no input (keep)")
-            elif len(column.codes) > MAX_CATEGORIES:
-                raise ValueError(
-                    f"{table.path}: the column {format_value(column.name)} has {len(column.codes)} different texts; "
-                    f"expected at most {MAX_CATEGORIES}: name it in leave_out or group"
-                )
-
-    def _refuse_doubtful_targets(self, table: EncodedTable) -> None:
-        """Refuse to drop rows whose target is infinite, or a mark that may be a class."""
-        target, name = table.target, format_value(self.target)
-        if num := self.source.dropped.get(f"an infinite value in the column {name}"):
-            self.source.refuse(f"{table.path}: {name}: expected finite numbers; got {num:,} infinite: mend those rows")
-        if target.kind != "text" or self.request.classes:
-            return
-        for mark, num in self.doubtful_marks.items():
-            if mark not in target.codes and num > max(2, _MAX_DOUBTFUL_SHARE * len(table.matrix)):
-                self.source.refuse(
-                    f"{table.path}: {name} is {mark!r} in {num:,} rows, which may be a class or a missing value: write "
-                    f"`data.as_text: [{name}]` for a class, or list the others in data.classes to drop these rows"
-                )
 
     def _check_named_columns(self, file: TableFile, first: TableChunk) -> None:
         request = self.request
@@ -345,7 +215,7 @@ class _TableReader:
         is_text = is_class or name in (*self.literal_columns, *request.categories, group)
         is_feature = not is_target and name != group
         only_orders = name in self.time_columns or (request.text is not None and name == request.sort_by)
-        may_be_left_out = only_orders or has_identifier_title(name)
+        may_be_left_out = only_orders or repairs.has_identifier_title(name)
         return ColumnEncoder(
             name,
             "text" if is_text else None,

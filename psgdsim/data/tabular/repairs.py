@@ -1,15 +1,16 @@
-"""Repair a table that has been read: give each word one spelling, and find the columns that only number the rows."""
+"""Repair a table that has been read: merge spellings, leave out row numbers, and refuse doubtful targets."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from typing import Final
 
 from psgdsim.base.errors import format_value
 from psgdsim.base.lazy import np
 from psgdsim.data.labels import describe_merged, usual_spellings
 from psgdsim.data.source import DataProvenance
+from psgdsim.data.tabular.request import MAX_CATEGORIES, EncodedTable, Request
 from psgdsim.data.tabular.store import ColumnEncoder
 from psgdsim.data.tabular.titles import TIME_NAMES
 
@@ -18,6 +19,9 @@ MIN_ROWS: Final = 20
 
 _NEARLY_ALL: Final = 0.9
 """Real identifiers have a few duplicates and gaps."""
+
+_MAX_DOUBTFUL_SHARE: Final = 0.02
+"""If more rows have a mark such as `NA` as their target, it may well be a class."""
 
 _IDENTIFIER_TITLE: Final = re.compile(
     r"(?i:(.*[ _.-])?id|index|level_0|unnamed: 0|#|((row|sl|sr|s|serial|record|case)[ _.]*)?(no|nr)\.?"
@@ -29,7 +33,16 @@ _MEASURED_TITLE: Final = re.compile(
 """Quantities that may rise by 1 from row to row, and variables such as `x1`; `i` and `n` count."""
 
 
-def merge_spellings(
+def merge_spellings(table: EncodedTable, request: Request) -> None:
+    """Give each word of the inputs and the target one spelling, in place."""
+    for place, column in enumerate(table.columns):
+        are_categories = column is not table.group and column.name != request.text and not column.is_left_out
+        if column.kind == "text" and are_categories:
+            listed = request.classes if column is table.target else request.categories.get(column.name, ())
+            _merge_in_column(column, table.matrix[:, place], table.num_train, listed, table.source)
+
+
+def _merge_in_column(
     column: ColumnEncoder, codes: np.ndarray, num_train: int, listed: Collection[str], source: DataProvenance
 ) -> None:
     """Give the spellings of a word one code, in place.
@@ -68,7 +81,33 @@ def has_identifier_title(name: str) -> bool:
     return bool(_IDENTIFIER_TITLE.fullmatch(name))
 
 
-def numbers_the_rows(column: ColumnEncoder, cells: np.ndarray, *, is_first: bool) -> bool:
+def leave_out_row_numbers(table: EncodedTable, request: Request, *, has_titles: bool) -> None:
+    """Mark the columns that only number the rows as left out.
+
+    Raises:
+        ValueError: another input has too many different words.
+    """
+    inputs = {
+        column: place
+        for place, column in enumerate(table.columns)
+        if column not in (table.target, table.group) and not column.is_left_out and column.name != request.text
+    }
+    has_others = len(inputs) > 1 or request.is_series
+    confirmed = {*request.keep, *request.categories, *request.scales}
+    for column, place in inputs.items():
+        may_leave_out = has_titles and has_others and column.name not in confirmed
+        is_first = place == 0 and len(inputs) > 1
+        if may_leave_out and _numbers_the_rows(column, table.matrix[: table.num_train, place], is_first=is_first):
+            column.is_left_out = True
+            table.source.guess(f"{format_value(column.name)} only numbers the rows, and is no input (keep)")
+        elif len(column.codes) > MAX_CATEGORIES:
+            raise ValueError(
+                f"{table.path}: the column {format_value(column.name)} has {len(column.codes)} different texts; "
+                f"expected at most {MAX_CATEGORIES}: name it in leave_out or group"
+            )
+
+
+def _numbers_the_rows(column: ColumnEncoder, cells: np.ndarray, *, is_first: bool) -> bool:
     """Whether a column only tells the training rows apart; any title will do for a first column that counts them."""
     is_titled = has_identifier_title(column.name)
     may_count = is_first and column.kind == "number" and not _MEASURED_TITLE.fullmatch(column.name)
@@ -80,3 +119,19 @@ def numbers_the_rows(column: ColumnEncoder, cells: np.ndarray, *, is_first: bool
     if is_titled:
         return len(np.unique(values)) >= _NEARLY_ALL * len(values)
     return bool(values[0] in (0, 1) and np.mean(np.diff(values) == 1) >= _NEARLY_ALL)
+
+
+def refuse_doubtful_targets(table: EncodedTable, request: Request, marks: Mapping[str, int]) -> None:
+    """Refuse to drop rows whose target is infinite, or one of the counted `marks` that may be a class."""
+    target, source = table.target, table.source
+    name = format_value(target.name)
+    if num := source.dropped.get(f"an infinite value in the column {name}"):
+        source.refuse(f"{table.path}: {name}: expected finite numbers; got {num:,} infinite: mend those rows")
+    if target.kind != "text" or request.classes:
+        return
+    for mark, num in marks.items():
+        if mark not in target.codes and num > max(2, _MAX_DOUBTFUL_SHARE * len(table.matrix)):
+            source.refuse(
+                f"{table.path}: {name} is {mark!r} in {num:,} rows, which may be a class or a missing value: write "
+                f"`data.as_text: [{name}]` for a class, or list the others in data.classes to drop these rows"
+            )

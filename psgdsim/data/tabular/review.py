@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 
 from psgdsim.base.errors import format_list, format_value
-from psgdsim.data.tabular.reading import EncodedTable
 from psgdsim.data.tabular.repairs import MIN_ROWS
+from psgdsim.data.tabular.request import EncodedTable
 from psgdsim.data.tabular.store import ColumnEncoder, no_target_reason
 
 

@@ -9,7 +9,7 @@ from psgdsim.base.errors import format_list, format_value
 from psgdsim.base.lazy import np
 from psgdsim.data.hold_out import HoldOut
 from psgdsim.data.splits import fixed_permutation
-from psgdsim.data.tabular.reading import EncodedTable
+from psgdsim.data.tabular.request import EncodedTable
 from psgdsim.data.tabular.store import ColumnEncoder, no_target_reason
 from psgdsim.data.tabular.titles import TIME_NAMES
 

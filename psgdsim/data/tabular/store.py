@@ -31,7 +31,7 @@ ColumnKind = Literal["number", "date", "text"]
 _ADVICE: Final = "mend it, or name the column in as_text or leave_out"
 
 _MAX_SAMPLE: Final = 1000
-"""So many distinct values, evenly spread, show the kind of most."""
+"""The number of distinct values, evenly spread, from which a column's kind is inferred."""
 
 _DATE_TITLE: Final = re.compile(r"(?i:(?<![a-z])date(time)?|datum)(?![a-z])|[a-z]Date(?![a-z])")
 

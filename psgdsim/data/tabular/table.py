@@ -18,7 +18,7 @@ from psgdsim.data.memory import within_memory
 from psgdsim.data.passed_arrays import load_passed
 from psgdsim.data.summaries import dataset_or_reader
 from psgdsim.data.tabular.encoding import TableOptions, TableReader
-from psgdsim.data.tabular.reading import Request
+from psgdsim.data.tabular.request import Request
 
 
 @register_dataset("table")

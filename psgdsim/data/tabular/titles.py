@@ -1,4 +1,4 @@
-"""What the titles of columns say: which column a scenario means, and which one is the target."""
+"""Match the titles of columns with the names in a scenario, and find the target by its title."""
 
 from __future__ import annotations
 

@@ -13,7 +13,8 @@ from psgdsim.base.errors import DatasetError
 from psgdsim.base.tables import body, cells, delimited
 from psgdsim.data import table
 from psgdsim.data.reading import cache as table_cache
-from psgdsim.data.tabular.reading import Request, read_table
+from psgdsim.data.tabular.reading import read_table
+from psgdsim.data.tabular.request import Request
 
 ROWS = [f"{i * 0.37:.4f},{'ab'[i % 2]} ,{i % 7:03},2024-01-{1 + i % 28:02},{i % 3}" for i in range(120)]
 CSV = "\n".join(["x,word,zip,day,y", *ROWS, ""])

@@ -9,7 +9,8 @@ import openpyxl
 import pytest
 
 from psgdsim.base.errors import DatasetError
-from psgdsim.data.tabular.reading import Request, read_table
+from psgdsim.data.tabular.reading import read_table
+from psgdsim.data.tabular.request import Request
 
 
 def read(path, rows):

@@ -52,7 +52,7 @@ def load(changes=None, /, **keys):
     return dataset
 
 
-def refused(message, changes=None, /, **keys):
+def assert_refused(message, changes=None, /, **keys):
     with pytest.raises(PsgdsimError, match=message):
         load(changes, **keys)
 
@@ -80,7 +80,7 @@ def test_the_title_tells_the_target(titles, target):
 def test_the_column_that_a_test_file_lacks_may_be_the_target():
     write("train.csv", Survived=ODD, a=A, b=B)
     write("test.csv", a=A, b=B)
-    refused("write `data.target: Survived`", path="train.csv")
+    assert_refused("write `data.target: Survived`", path="train.csv")
 
 
 @pytest.mark.parametrize(("categories", "names"), [([1, 0], ("0", "1")), (["low", "unused", "high"], ("low", "high"))])
@@ -92,7 +92,7 @@ def test_a_categorical_target_has_its_own_order_unless_it_has_numbers(categories
 
 def test_two_titles_of_a_target_are_refused():
     write(label=ODD, a=A, target=ODD)
-    refused("data.target: required, because 'label' and 'target'")
+    assert_refused("data.target: required, because 'label' and 'target'")
 
 
 def test_titles_match_in_any_letter_case_unless_a_file_has_both():
@@ -125,14 +125,14 @@ def test_a_row_number_is_no_input(title, cells, is_input):
 
 def test_names_are_refused_as_inputs_and_as_classes():
     write(who=[f"u{row}" for row in ROWS], a=A, y=ODD)
-    refused(r"'who' has a new word in most rows.*data.leave_out: \['who'\]")
-    refused("the target has a new word in most samples", target="who")
+    assert_refused(r"'who' has a new word in most rows.*data.leave_out: \['who'\]")
+    assert_refused("the target has a new word in most samples", target="who")
 
 
 @pytest.mark.parametrize("column", ["a", "y"])
 def test_infinite_cells_are_refused(column):
     write(**{"a": A, "y": B} | {column: np.where(ROWS == 3, np.inf, A)})
-    refused("expected finite numbers", REGRESSION)
+    assert_refused("expected finite numbers", REGRESSION)
 
 
 def test_a_large_offset_of_the_target_is_subtracted():
@@ -140,7 +140,7 @@ def test_a_large_offset_of_the_target_is_subtracted():
     dataset = load(REGRESSION, test_share=0, in_order=True)
     np.testing.assert_allclose(dataset.train_targets, A - A.mean(), atol=1e-5)
     assert dataset.target_scale.spreads == (1.0,)
-    refused("data.scale_target: true", REGRESSION, scale_target=False)
+    assert_refused("data.scale_target: true", REGRESSION, scale_target=False)
 
 
 # --- classes --------------------------------------------------------------------------------------------------
@@ -167,14 +167,14 @@ def test_letter_case_that_carries_the_meaning_is_kept(words):
 def test_test_data_with_other_classes_is_refused():
     write(a=A, y=np.where(ODD, "yes", "no"))
     write("u.csv", a=A, y=ODD)
-    refused("60 of 60 test samples have classes that training lacks: 0, 1", test_path="u.csv")
+    assert_refused("60 of 60 test samples have classes that training lacks: 0, 1", test_path="u.csv")
     assert load(test_path="u.csv", classes=["no", "yes", 0, 1]).num_outputs == 4
 
 
 @pytest.mark.parametrize("mark", ["NA", "-"])
 def test_a_class_that_may_be_missing_needs_a_decision(mark):
     write(a=A, y=np.array(["EU", "AS", mark])[ROWS % 3])
-    refused(f"'y' is '{mark}' in 20 rows")
+    assert_refused(f"'y' is '{mark}' in 20 rows")
     assert load(as_text=["y"]).num_outputs == 3
     assert load(classes=["EU", "AS"]).source.dropped == {"no value in the column 'y'": 20}
 
@@ -184,7 +184,7 @@ def test_the_model_decides_between_classes_and_numbers():
     assert load().class_names == ("4", "5", "6")
     assert sorted(set(load(REGRESSION).train_targets)) == [4.0, 5.0, 6.0]
     write(a=A, y=ROWS // 2 + 18)
-    refused("30 whole numbers from 18 to 47, which look like quantities")
+    assert_refused("30 whole numbers from 18 to 47, which look like quantities")
     assert load(predict="class", test_share=0).num_outputs == 30
     write(a=np.arange(1500) / 7, y=np.arange(1500) % 150)
     assert load().num_outputs == 150
@@ -245,12 +245,12 @@ def test_a_series_is_sorted_by_its_dates_or_refused():
     assert load(REGRESSION, in_order=True).test_targets.tolist() == (ROWS[48:] + 0.5).tolist()
     assert load(REGRESSION, in_order=True, sort_by=False).test_targets.tolist() == (shuffled[48:] + 0.5).tolist()
     write(born=days[::-1], day=days, y=shuffled + 0.5)
-    refused("not in the order of born, day", REGRESSION, in_order=True)
+    assert_refused("not in the order of born, day", REGRESSION, in_order=True)
     assert load(REGRESSION, in_order=True, sort_by="day", leave_out=["day"]).test_targets.min() == 48.5
     write(day=days.where(ROWS != 5), y=A)
-    refused("1 have no value there", REGRESSION, window=2)
+    assert_refused("1 have no value there", REGRESSION, window=2)
     write(year=1950 + shuffled, y=A)
-    refused("data.sort_by: 'year'", REGRESSION, window=2)
+    assert_refused("data.sort_by: 'year'", REGRESSION, window=2)
 
 
 # --- files ----------------------------------------------------------------------------------------------------
@@ -282,10 +282,10 @@ def test_a_folder_gives_the_rows_of_all_formats_once():
 def test_files_that_would_not_be_read_are_refused():
     for name in ("train", "test", "2021", "2022", "2023"):
         write(f"d/{name}.csv", a=A, y=ODD)
-    refused("most files are in no split", path="d")
+    assert_refused("most files are in no split", path="d")
     write("e/2021.csv", a=A, y=ODD)
     Path("e/2022.xls").write_bytes(b"\xd0\xcf\x11\xe0")
-    refused("2022.xls is a table that psgdsim does not read", path="e")
+    assert_refused("2022.xls is a table that psgdsim does not read", path="e")
 
 
 # --- images ---------------------------------------------------------------------------------------------------
@@ -304,7 +304,7 @@ def test_large_values_are_standardized_and_infinite_ones_refused():
     inputs = load(kind="images", path="i.npz").train_inputs
     assert (inputs.mean(), inputs.std()) == pytest.approx((0, 1), abs=1e-4)
     np.savez("i.npz", x=np.where(PIXELS == 3, np.inf, PIXELS / 255), y=ODD)
-    refused("expected finite pixels", kind="images", path="i.npz")
+    assert_refused("expected finite pixels", kind="images", path="i.npz")
 
 
 @pytest.mark.parametrize(("shape", "is_first"), [((2, 8, 8), True), ((13, 16, 16), True), ((8, 8, 13), False)])
@@ -326,7 +326,7 @@ def test_class_folders_match_in_any_letter_case():
     dataset = data.images(".").load(0, demand=DataDemand(1, 1))
     assert (dataset.class_names, dataset.test_targets.tolist()) == (("ILL", "NORMAL"), [1])
     Path("train/ILL/2.heic").touch()
-    refused("does not read the format of .*2.heic", kind="images", path=".")
+    assert_refused("does not read the format of .*2.heic", kind="images", path=".")
 
 
 # --- sites ----------------------------------------------------------------------------------------------------
@@ -361,7 +361,7 @@ def test_sites_agree_on_one_spelling():
 )
 def test_sites_that_do_not_fit_together_are_refused(changes, message, way_out):
     write_sites(**changes)
-    refused(message, **SITES)
+    assert_refused(message, **SITES)
     assert len(load(**SITES, **way_out).sites) == 3
 
 
