@@ -131,6 +131,7 @@ class DataDemand(NamedTuple):
         targets: what the model predicts; `own` if only the user's loss knows, and None if the model follows the data.
         takes_arrays: whether the model gets the arrays of the argument `data=` unchanged.
         takes_integers: whether these may be integers, as for an embedding.
+        moves_channels: whether they are images, whose channels a PyTorch module gets first.
         keeps_order: whether the partition takes the training samples in the order of the file.
         needs_groups: whether each worker needs whole groups of samples.
         scores_clients: whether each client is tested on the samples of its own groups.
@@ -145,6 +146,7 @@ class DataDemand(NamedTuple):
     targets: Literal["classes", "numbers", "own"] | None = None
     takes_arrays: bool = False
     takes_integers: bool = False
+    moves_channels: bool = False
     keeps_order: bool = False
     needs_groups: bool = False
     scores_clients: bool = False

@@ -58,9 +58,8 @@ def load_passed(
     test_inputs = some_rows(lambda ids: inputs[-1][ids].astype(dtype), test_rows, stream=stream)
     if demand.targets is None and targets.ndim > 1:  # a language model has an output for each token that it reads, too
         num_outputs = max(num_outputs, *(int(array.max()) + 1 for array in inputs))
-    return Dataset(
-        train_inputs, targets[train], test_inputs, targets[test], num_outputs, source=source, is_as_passed=True
-    )
+    samples = train_inputs, targets[train], test_inputs, targets[test]
+    return Dataset(*samples, num_outputs, source=source, has_images=demand.moves_channels, is_as_passed=True)
 
 
 def _input_dtype(inputs: list[np.ndarray], demand: DataDemand) -> Any:

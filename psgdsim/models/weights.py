@@ -19,7 +19,7 @@ from psgdsim.base.io.model_metadata import ModelMetadata
 from psgdsim.base.lazy import np
 from psgdsim.base.output.wording import cli_or_python
 from psgdsim.models import hub, torch_files
-from psgdsim.models.folding import Fold
+from psgdsim.models.scaling_layers import Moments, ScalingLayer
 from psgdsim.models.tuning import dotted_name, format_names, suggest_name
 
 ZEROS: Final = "zeros"
@@ -34,7 +34,8 @@ Translate = Callable[[dict[str, Any], Shapes, Path], dict[str, Any]]
 """`(arrays of a file, the model's shapes, the file's folder) -> arrays`; all names are `dotted_name`."""
 
 _METADATA_KEY: Final = "meaning"
-_FOLDS_KEY: Final = "folds"
+_SCALING_LAYERS_KEY: Final = "folds"
+_PIXELS_KEY: Final = "pixels"
 
 _FORMATS: Final = "a run folder, an .npz, safetensors or PyTorch file"
 
@@ -119,7 +120,7 @@ def read_metadata(file: Path) -> ModelMetadata | None:
     """
     if (text := _read_header(file).get(_METADATA_KEY)) is None:
         return None
-    return _with_scales(model_metadata.from_json(text, file), _read_folds(file), are_folded=False)
+    return _with_scales(model_metadata.from_json(text, file), _read_scaling_layers(file), are_folded=False)
 
 
 def _read_header(file: Path) -> dict[str, str]:
@@ -132,35 +133,41 @@ def _read_header(file: Path) -> dict[str, str]:
         return {}
 
 
-def _read_folds(file: Path) -> list[Fold]:
+def _read_scaling_layers(file: Path) -> list[ScalingLayer]:
     try:
-        return msgspec.json.decode(_read_header(file).get(_FOLDS_KEY, "[]"), type=list[Fold])
+        return msgspec.json.decode(_read_header(file).get(_SCALING_LAYERS_KEY, "[]"), type=list[ScalingLayer])
     except msgspec.MsgspecError as error:
-        raise ValueError(f"{file}: its metadata is damaged: {_FOLDS_KEY}: {error}") from None
+        raise ValueError(f"{file}: its metadata is damaged: {_SCALING_LAYERS_KEY}: {error}") from None
 
 
-def _with_scales(metadata: ModelMetadata, folds: Sequence[Fold], *, are_folded: bool) -> ModelMetadata:
-    """Return the metadata with the scales that the arrays need, with their folds or without them."""
-    for fold in folds:
-        num = len(fold.means)
-        means, spreads = ((0.0,) * num, (1.0,) * num) if are_folded else (fold.means, fold.spreads)
-        if fold.axes is None and metadata.target is not None:
+def _with_scales(metadata: ModelMetadata, layers: Sequence[ScalingLayer], *, are_folded: bool) -> ModelMetadata:
+    """Return the metadata with the scales that the arrays need, if the layers do the scaling, or if they do not."""
+    for layer in layers:
+        num = len(layer.means)
+        means, spreads = ((0.0,) * num, (1.0,) * num) if are_folded else (layer.means, layer.spreads)
+        if layer.axes is None and metadata.target is not None:
             metadata = replace(metadata, target=metadata.target._replace(means=means, spreads=spreads))
-        elif fold.axes is not None and metadata.inputs is not None:
+        elif layer.axes is not None and metadata.inputs is not None:
             metadata = replace(metadata, inputs=metadata.inputs._replace(means=means, spreads=spreads))
     return metadata
 
 
-def write_metadata(file: Path, metadata: ModelMetadata, folds: Sequence[Fold] = ()) -> None:
+def write_metadata(
+    file: Path, metadata: ModelMetadata, layers: Sequence[ScalingLayer] = (), pixels: Moments | None = None
+) -> None:
     """Add model metadata to the header of a safetensors file, without loading the arrays.
 
-    Scales that are among the `folds` of the arrays are 0 and 1 in the metadata, which says what a user must still do.
+    The metadata says what a user must still do: the scales in `layers` are 0 and 1, and `pixels` are the means and the
+    spreads of an image's channels, if no layer has them.
     """
     temporary = file.with_name(f"{file.name}.new")
     with file.open("rb") as old, temporary.open("wb") as new:
         header = json.loads(old.read(int.from_bytes(old.read(8), "little")))
-        header["__metadata__"] |= {_METADATA_KEY: _with_scales(metadata, folds, are_folded=True).as_json()}
-        header["__metadata__"] |= {_FOLDS_KEY: msgspec.json.encode(folds).decode()} if folds else {}
+        header["__metadata__"] |= {_METADATA_KEY: _with_scales(metadata, layers, are_folded=True).as_json()}
+        if layers:
+            header["__metadata__"][_SCALING_LAYERS_KEY] = msgspec.json.encode(layers).decode()
+        if pixels is not None:
+            header["__metadata__"][_PIXELS_KEY] = json.dumps({"means": pixels[0], "spreads": pixels[1]})
         text = json.dumps(header).encode()
         text += b" " * (-len(text) % 8)  # aligns the arrays
         new.write(len(text).to_bytes(8, "little") + text)
@@ -259,11 +266,12 @@ def _read_file(file: Path) -> tuple[dict[str, Any], list[str]]:
 
 
 def _as_trained(arrays: dict[str, Any], file: Path) -> dict[str, Any]:
-    """Take the scales out of an export's layers, because training goes on with scaled samples."""
-    for fold in reversed(_read_folds(file)):
-        if not {fold.weight, fold.bias} <= arrays.keys():
-            raise ValueError(f"{file}: expected {fold.weight} and {fold.bias}, which its metadata names")
-        arrays = fold.undo(arrays)
+    """Take the scales out of an export's layers, because training continues on scaled samples."""
+    for layer in reversed(_read_scaling_layers(file)):
+        for name in filter(None, (layer.weight, layer.bias)):
+            if name not in arrays:
+                raise ValueError(f"{file}: expected the array {name}, which its metadata names")
+        arrays = layer.undo(arrays)
     return arrays
 
 

@@ -143,7 +143,7 @@ def save_model(
             unscaled = fold_scales(task, arrays) if to == "safetensors" else UnscaledModel(arrays)
             writers[to](unscaled.params, Path(staging, path.name))
             metadata = _export_metadata(run, task, to, client)
-            _write_metadata(Path(staging, path.name), metadata, unscaled)
+            _write_metadata(Path(staging, path.name), task, metadata, unscaled)
             _report_scales(task, metadata, unscaled, is_file=to == "safetensors")
             _require_new(path)  # the export may take minutes
             Path(staging, path.name).rename(path)
@@ -186,12 +186,13 @@ def _export_metadata(run: StoredRun, task: Task, to: str, client: int | str | No
     return metadata if client is None else metadata.after(TrainingStage(run.summary["steps"]))
 
 
-def _write_metadata(path: Path, metadata: ModelMetadata, unscaled: UnscaledModel) -> None:
+def _write_metadata(path: Path, task: Task, metadata: ModelMetadata, unscaled: UnscaledModel) -> None:
     """Add the model metadata to an export."""
     if path.is_dir():
         (path / model_metadata.METADATA_FILE).write_text(metadata.as_json(), encoding="utf-8")
     else:
-        weights.write_metadata(path, metadata, unscaled.folds)
+        needs_scaled_pixels = unscaled.inputs is None and metadata.inputs is None
+        weights.write_metadata(path, metadata, unscaled.layers, input_moments(task) if needs_scaled_pixels else None)
     if any(stage.noise and stage.is_seeded for stage in metadata.stages):
         warn("privacy", "the model is not private: a run with seeded noise, such as a simulation, has trained it")
 
@@ -207,8 +208,8 @@ def _report_scales(task: Task, metadata: ModelMetadata, unscaled: UnscaledModel,
         means, spreads = (format_list([f"{value:.6g}" for value in moment]) for moment in moments)
         warn(
             "export-differs",
-            f"no layer can take over the scaling of its inputs: subtract {means} and divide by {spreads}, as under "
-            "`meaning` in the metadata of a table's model. A PyTorch run's `module()` does that itself",
+            f"no layer can take over the scaling of its inputs: subtract {means} and divide by {spreads}, as its "
+            "metadata says. A PyTorch run's `module()` does that itself, also after `torch.jit.script`",
         )
     if is_file and shifted_labels(task):
         classes = format_list(metadata.classes)

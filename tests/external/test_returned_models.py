@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import json
 
 import numpy as np
@@ -177,6 +178,38 @@ def test_whole_numbers_become_floats_for_a_recurrent_module():
     assert_run_loss(run, run.module()(counts[NUM_TRAIN:]), Y[NUM_TRAIN:])
 
 
+class ScalingItself(nn.Sequential):
+    def forward(self, images):
+        return super().forward(images / 255)
+
+
+@pytest.mark.parametrize("images", [BYTES[..., 0], BYTES[..., 0].astype(float), BYTES], ids=["grey", "floats", "last"])
+def test_a_module_that_scales_bytes_itself_gets_them_unscaled(images):
+    moved = images[:, None] if images.ndim == 3 else images.transpose(0, 3, 1, 2)
+    model = from_torch(lambda: ScalingItself(*convolution(moved.shape[1])))
+    run, as_in_pytorch = train(model, images, Y), train(model, moved, Y)
+    assert run.summary["final"]["test_loss"] == pytest.approx(as_in_pytorch.summary["final"]["test_loss"], rel=1e-4)
+    assert_run_loss(run, run.module()(images[NUM_TRAIN:]), Y[NUM_TRAIN:])
+
+
+@pytest.mark.filterwarnings("ignore:.*torch.jit.*deprecated")
+@pytest.mark.parametrize(
+    ("make", "inputs", "targets", "keys"),
+    [
+        (flat(2), VITALS.astype("float32"), Y, {}),
+        (flat(2), VITALS, 2 * Y + 1, {}),
+        (convolution, BYTES, Y, {"standardize": True}),
+    ],
+    ids=["as passed", "standardized and renumbered", "bytes"],
+)
+def test_pytorch_saves_a_module_with_its_scaling(make, inputs, targets, keys):
+    run, samples = train(from_torch(make), inputs, targets, **keys), torch.as_tensor(inputs[NUM_TRAIN:])
+    module = copy.deepcopy(run.module())
+    torch.jit.script(module).save("script.pt")
+    for saved in (torch.jit.load("script.pt"), torch.export.export(module, (samples,)).module(), module):
+        assert_run_loss(run, saved(samples), targets[NUM_TRAIN:])
+
+
 def test_a_module_of_image_files_takes_what_to_tensor_gives(tmp_path):
     for number, (pixels, label) in enumerate(zip(BYTES, Y, strict=True)):
         folder = tmp_path / "images" / ("train" if number < NUM_TRAIN else "test") / "abc"[label]
@@ -208,6 +241,21 @@ def test_an_export_takes_unscaled_columns_and_gives_the_targets_units():
     assert 0.5 * np.mean(errors**2) == pytest.approx(run.summary["final"]["test_loss"], rel=1e-3)
     with safe_open("model.safetensors", "numpy") as file:
         assert json.loads(file.metadata()["meaning"])["inputs"]["means"] == [0, 0]
+
+
+@pytest.mark.parametrize("standardize", [False, True])
+def test_an_export_without_a_first_bias_takes_bytes_or_states_its_scaling(standardize):
+    def make():
+        return nn.Sequential(nn.Conv2d(3, 1, 3, padding=1, bias=False), nn.Flatten(), nn.Tanh(), nn.Linear(36, 3))
+
+    model, exported = from_torch(make), make()
+    run = train(model, BYTES, Y, standardize=standardize)
+    exported.load_state_dict(export(run, model))
+    with safe_open("model.safetensors", "numpy") as file:
+        pixels = json.loads(file.metadata()["pixels"]) if standardize else {"means": 0, "spreads": 1}
+        assert ("folds" in file.metadata()) != standardize
+    images = torch.as_tensor((BYTES[NUM_TRAIN:] - pixels["means"]) / pixels["spreads"]).float()
+    assert_run_loss(run, exported(images.permute(0, 3, 1, 2)), Y[NUM_TRAIN:])
 
 
 def test_an_export_of_a_built_in_model_takes_the_arrays_and_trains_on_as_the_run():

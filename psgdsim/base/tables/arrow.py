@@ -29,7 +29,7 @@ MAGIC_BYTES: Final = (_PARQUET_MAGIC, _FEATHER_MAGIC, b"\xff\xff\xff\xff")
 
 
 class StatedTypes(NamedTuple):
-    """What a file says about its columns besides their cells.
+    """The types that a file states for its columns.
 
     Attributes:
         categories: the categories of each categorical column, in their order.

@@ -28,7 +28,7 @@ WITHOUT_TEMPLATE: Final = "change the row, or write `data.template: false` to us
 """The ways forward if a template cannot write a conversation."""
 
 TEMPLATE_DATE: Final = date(2024, 7, 26)
-"""What a template gets as today's date, so that samples stay the same; Llama 3.1's template has this one."""
+"""The date that a template gets as today's, so that samples stay the same; Llama 3.1's template has this one."""
 
 _DATE_DIRECTIVES: Final = [f"%{letter}" for letter in "aAbBdHIjmMpSyY"]
 

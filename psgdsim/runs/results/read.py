@@ -234,7 +234,8 @@ class StoredRun:
 
         The module includes frozen parameters and the running means used in evaluation. Hooks repeat what the run did
         to the samples, so call it on these as you have them: a data frame, an unscaled array, or image files as
-        torchvision's `ToTensor` gives them. Its `forward` and `state_dict` lack the hooks.
+        torchvision's `ToTensor` gives them. Its `forward` and `state_dict` lack the hooks. To use it without psgdsim,
+        save `torch.jit.script(module)` or `torch.export.export(module, (samples,))`, which take tensors.
 
         The outputs have the target's units. Classes have the order of `meaning.json`; without `loss=`, labels from 0
         to 1000 are the outputs' indices instead. With `window`, each row of a data frame is predicted from the earlier

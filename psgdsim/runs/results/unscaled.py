@@ -8,7 +8,7 @@ from typing import Any, Final, NamedTuple
 from psgdsim.base.lazy import jax, np
 from psgdsim.base.types import Params
 from psgdsim.core.task import Task
-from psgdsim.models import folding
+from psgdsim.models import scaling_layers
 from psgdsim.runs.results.user_terms import module_outputs
 
 _NUM_SAMPLES: Final = 32
@@ -18,16 +18,16 @@ class UnscaledModel(NamedTuple):
     """A model's arrays, and the layers that have taken over the scales; None where there is no such layer."""
 
     params: Params
-    inputs: folding.Fold | None = None
-    target: folding.Fold | None = None
+    inputs: scaling_layers.ScalingLayer | None = None
+    target: scaling_layers.ScalingLayer | None = None
 
     @property
-    def folds(self) -> list[folding.Fold]:
-        """The folds, in the order in which they were applied."""
-        return [fold for fold in (self.inputs, self.target) if fold is not None]
+    def layers(self) -> list[scaling_layers.ScalingLayer]:
+        """The layers, in the order in which they were applied."""
+        return [layer for layer in (self.inputs, self.target) if layer is not None]
 
 
-def input_moments(task: Task) -> tuple[tuple[float, ...], tuple[float, ...]] | None:
+def input_moments(task: Task) -> scaling_layers.Moments | None:
     """Return what a run subtracts from each column or channel, and by what it divides; None if it changes none."""
     data = task.dataset
     moments: Sequence[Any] = [np.multiply(moment, data.pixel_unit or 1) for moment in data.pixel_moments]
@@ -38,7 +38,7 @@ def input_moments(task: Task) -> tuple[tuple[float, ...], tuple[float, ...]] | N
 
 
 def fold_scales(task: Task, params: Params) -> UnscaledModel:
-    """Return a model that needs no scaling, as far as its layers allow; each fold is checked on some samples."""
+    """Return a model that needs no scaling, as far as its layers allow; each layer is checked on some samples."""
     data, moments = task.dataset, input_moments(task)
     if (moments is None and data.target_scale is None) or task.model.setup.tuning.lora is not None:
         return UnscaledModel(params)
@@ -49,13 +49,15 @@ def fold_scales(task: Task, params: Params) -> UnscaledModel:
     first = last = None
     if moments is not None:
         raw = (samples * np.array(moments[1]) + np.array(moments[0])).astype(np.float32)
-        candidates = folding.input_folds(params, *moments)
-        if first := folding.find_fold(candidates, params, lambda arrays: _outputs(task, arrays, raw), expected):
+        candidates = scaling_layers.input_layers(params, *moments)
+        if first := scaling_layers.find_layer(candidates, params, lambda arrays: _outputs(task, arrays, raw), expected):
             params, samples = first.apply(params), raw
     if (scale := data.target_scale) is not None:
-        candidates = folding.target_folds(params, scale.means, scale.spreads)
+        candidates = scaling_layers.target_layers(params, scale.means, scale.spreads)
         in_units = scale.means[0] + scale.spreads[0] * expected.astype(float)
-        if last := folding.find_fold(candidates, params, lambda arrays: _outputs(task, arrays, samples), in_units):
+        if last := scaling_layers.find_layer(
+            candidates, params, lambda arrays: _outputs(task, arrays, samples), in_units
+        ):
             params = last.apply(params)
     return UnscaledModel(params, first, last)
 

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
-from functools import partial
+from collections.abc import Mapping
 from typing import Any, Final
 
 from psgdsim.base.io.model_metadata import ColumnScale
-from psgdsim.base.lazy import jax, np
+from psgdsim.base.lazy import LazyModule, jax, np
 from psgdsim.base.output.log import warn
 from psgdsim.core.task import Task
 from psgdsim.data.base import Dataset
@@ -18,26 +17,22 @@ from psgdsim.models import layers
 from psgdsim.models.pytorch import user_samples
 from psgdsim.models.pytorch.tensors import channels_first, to_tensor, torch
 
+sample_layers: Any = LazyModule("psgdsim.models.pytorch.sample_layers")
+
 MAX_LABEL: Final = 1000
 """Larger whole numbers, such as years, are names of classes, and no indices of outputs."""
 
 
 def with_user_terms(module: Any, task: Task, data_keys: Mapping[str, Any]) -> Any:
     """Return a task's module, with hooks that take the user's samples and give the user's targets."""
-    data = task.dataset
-    module = user_samples.with_own_hooks(module)  # a module that cannot be copied is the user's own object
-    if (convert_outputs := _output_conversion(module, task)) is not None:
-        module.register_forward_hook(user_samples.OutputHook(convert_outputs))
-    convert_inputs: Callable[[Any], Any] | None
-    if data.is_as_passed:
-        convert_inputs = user_samples.ArrayInputs(has_floats=data.train_inputs.dtype.kind == "f")
-    elif data.input_columns:
-        convert_inputs = _table_inputs(task, data_keys)
+    inputs: user_samples.ArrayInputs | None
+    if task.dataset.is_as_passed:
+        inputs = _passed_inputs(task)
+    elif task.dataset.input_columns:
+        inputs = _table_inputs(task, data_keys)
     else:
-        convert_inputs = _image_inputs(task, data_keys)
-    if convert_inputs is not None:
-        module.register_forward_pre_hook(user_samples.InputHook(convert_inputs), with_kwargs=True)
-    return module
+        inputs = _image_inputs(task, data_keys)
+    return user_samples.with_hooks(module, inputs, _output_layer(module, task))
 
 
 def scaled_outputs_note(scale: ColumnScale) -> str:
@@ -45,12 +40,20 @@ def scaled_outputs_note(scale: ColumnScale) -> str:
     return f"its outputs are scaled: {scale.names[0]} = {scale.means[0]:.9g} + {scale.spreads[0]:.9g} * output"
 
 
+def _passed_inputs(task: Task) -> user_samples.ArrayInputs:
+    layer = sample_layers.NumberType(has_floats=task.dataset.train_inputs.dtype.kind == "f")
+    if (shape := _image_shape(task)) is not None:
+        layer = torch.nn.Sequential(layer, sample_layers.ChannelsFirst(shape))
+    return user_samples.ArrayInputs(layer)
+
+
 def _table_inputs(task: Task, data_keys: Mapping[str, Any]) -> user_samples.TableInputs:
     data = task.dataset
     scale = data.input_scale or input_scale_of(data.input_columns)
     first_number = 0 if data_keys.get("as_passed") else 1
     encoder = FrameEncoder(data.input_columns, scale.names, first_number, _series_keys(data, data_keys))
-    return user_samples.TableInputs(scale, data.input_scale is not None, encoder)
+    layer = sample_layers.ScaleColumns(scale, is_scaled=data.input_scale is not None)
+    return user_samples.TableInputs(layer, scale.names, encoder)
 
 
 def _series_keys(data: Dataset, data_keys: Mapping[str, Any]) -> SeriesKeys | None:
@@ -64,28 +67,39 @@ def _series_keys(data: Dataset, data_keys: Mapping[str, Any]) -> SeriesKeys | No
 
 
 def _image_inputs(task: Task, data_keys: Mapping[str, Any]) -> user_samples.ImageInputs | None:
-    data, prepared = task.dataset, task.model.setup.prepared
+    data = task.dataset
     shift, spread = data.pixel_moments
     is_standardized = bool(np.any(shift) or np.any(np.not_equal(spread, 1)))
     is_checkpoint = not task.model.facts.takes_arrays  # its own image processor gives floats with channels first
     resizes = bool(data_keys.get("size") or data_keys.get("grey"))
     if not is_standardized and (is_checkpoint or not (data.pixel_unit or resizes)):
         return None
-    shape = None
-    if prepared is not None and prepared.gets_channels_first:
-        height, width, channels = (*data.input_shape, 1)[:3]
-        shape = channels, height, width
-    return user_samples.ImageInputs(shape, None if is_checkpoint else data.pixel_unit, data.pixel_moments, resizes)
+    steps = [sample_layers.ScalePixels(None if is_checkpoint else data.pixel_unit)]
+    if (shape := _image_shape(task)) is not None:
+        steps.append(sample_layers.ChannelsFirst(shape))
+        if resizes:
+            steps.append(sample_layers.Resize(shape))
+        steps.append(sample_layers.StandardizeChannels(shift, spread))
+    return user_samples.ImageInputs(torch.nn.Sequential(*steps))
 
 
-def _output_conversion(module: Any, task: Task) -> Callable[[Any], Any] | None:
+def _image_shape(task: Task) -> tuple[int, int, int] | None:
+    """Return `(channels, height, width)` of the module's inputs; None if it gets the samples' own axes."""
+    prepared = task.model.setup.prepared
+    if prepared is None or not prepared.gets_channels_first:
+        return None
+    height, width, channels = (*task.dataset.input_shape, 1)[:3]
+    return channels, height, width
+
+
+def _output_layer(module: Any, task: Task) -> Any | None:
     scale = task.dataset.target_scale
     if scale is not None and _predicts_the_target(module, task):
-        return partial(user_samples.in_target_units, scale.means[0], scale.spreads[0])
+        return sample_layers.InTargetUnits(scale)
     if scale is not None:
         warn("export-differs", scaled_outputs_note(scale))
     labels = shifted_labels(task)
-    return None if labels is None else partial(user_samples.at_labels, labels)
+    return None if labels is None else sample_layers.AtLabels(labels)
 
 
 def shifted_labels(task: Task) -> list[int] | None:

@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-import contextlib
 import math
-import re
 from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
-from psgdsim.base.errors import PsgdsimError, ScenarioError, value_errors_as
+from psgdsim.base.errors import ScenarioError, value_errors_as
 from psgdsim.base.io.model_metadata import ModelMetadata
 from psgdsim.base.lazy import jax, np
 from psgdsim.data.array_samples import mean_answer_length
@@ -22,7 +20,7 @@ from psgdsim.data.language.tokens import Vocabulary
 from psgdsim.data.site_rows import SiteRows
 from psgdsim.data.source import DataProvenance
 from psgdsim.data.splits import fixed_permutation
-from psgdsim.data.streams import StreamedRows, row_chunks
+from psgdsim.data.streams import StreamedRows
 from psgdsim.data.summaries import NUM_MADE_UP
 from psgdsim.models import layers
 from psgdsim.models.base import Model, ModelContext, StateMode
@@ -40,9 +38,6 @@ from psgdsim.scenario.checks import evaluation_conflicts, resolve_auto_state
 from psgdsim.scenario.fields import Evaluation
 from psgdsim.scenario.schema import Scenario
 from psgdsim.scenario.spec import PartSpec
-
-_SOURCE_LINE: Final = re.compile(r" \([^()]+:\d+\)$")
-"""The place in PyTorch's code that ends the message of a module's error."""
 
 
 def load_data(
@@ -77,7 +72,7 @@ def inherited_metadata(scenario: Scenario) -> ModelMetadata:
     try:
         return initial_metadata_of(scenario.model)
     except ValueError as error:
-        raise _model_error(scenario, error) from None
+        raise model_error(scenario, error) from None
 
 
 def build_partition(scenario: Scenario, dataset: Dataset) -> Partition:
@@ -112,61 +107,13 @@ def _needs_group_partition(scenario: Scenario, dataset: Dataset) -> bool:
     return len(np.unique(np.asarray(dataset.train_groups))) >= scenario.world_size
 
 
-def build_model_for_data(scenario: Scenario, dataset: Dataset, trained: ModelMetadata) -> tuple[Model, Dataset]:
-    """Return the model and its data; arrays become a table or images if a module cannot take them as passed."""
-    if not dataset.is_as_passed:
-        return build_model(scenario, dataset), dataset
-    try:
-        model = build_model(scenario, dataset)
-        _check_missing_values(scenario, model, dataset)
-    except ScenarioError as error:
-        return _build_for_converted_arrays(scenario, dataset, trained, error)
-    return model, dataset
-
-
-def _build_for_converted_arrays(
-    scenario: Scenario, passed: Dataset, trained: ModelMetadata, error: ScenarioError
-) -> tuple[Model, Dataset]:
-    """Return a module and the first other form of the arrays that it takes; raise `error` if it takes none."""
-    usual_form = "a table" if len(passed.input_shape) < 2 else "images, with bytes scaled to 0 to 1"
-    forms = {usual_form: {"takes_arrays": False}}
-    if passed.train_inputs.dtype.kind != "f":
-        forms["floats"] = {"takes_integers": False}
-    reason = _SOURCE_LINE.sub("", str(error).removeprefix(str(_model_error(scenario, ValueError()))))
-    for form, changes in forms.items():
-        with contextlib.suppress(PsgdsimError):
-            converted = load_data(scenario, trained, None, **changes)
-            model = build_model(scenario, converted)
-            assert converted.source is not None
-            converted.source.guess(f"the arrays become {form}, as the module fails on them as passed: {reason}")
-            return model, converted
-    if passed.train_inputs.dtype.kind != "f":
-        error.add_note("a module gets the integers of X as int64")
-    raise error
-
-
-def _check_missing_values(scenario: Scenario, model: Model, dataset: Dataset) -> None:
-    """Raise `ScenarioError` if an input is NaN or infinite, and the module passes that on; a user's loss may not."""
-    if model.own_loss is not None or dataset.train_inputs.dtype.kind != "f":
-        return
-    for inputs in (dataset.train_inputs, dataset.test_inputs):
-        for chunk in row_chunks(len(inputs), inputs[:1].nbytes):
-            rows = inputs[chunk]
-            gaps = rows[~np.isfinite(rows).reshape(len(rows), -1).all(axis=1)]
-            if len(gaps):
-                params = model.init(jax.random.key(0), dataset.input_shape, dataset.num_outputs)
-                if np.isfinite(model.apply(params, gaps[[0, -1]])).all():
-                    return
-                raise _model_error(scenario, ValueError("X has missing or infinite values, and the outputs are NaN"))
-
-
 def build_model(scenario: Scenario, dataset: Dataset) -> Model:
     """Return the model, with parameters that can be sent in a message."""
     try:
         model = _with_local_state(scenario, dataset) or _build_model(scenario, dataset)
         return with_personal_start(scenario, with_state_scoring(scenario, dataset, model))
     except ValueError as error:
-        refusal = _model_error(scenario, error)
+        refusal = model_error(scenario, error)
         if dataset.sites and dataset.has_batches:
             refusal.add_note(
                 "with data at sites, the model is built on a made-up batch; from_torch(example=) gives one"
@@ -264,7 +211,7 @@ def model_files(scenario: Scenario) -> dict[str, Sequence[Path]]:
     try:
         return {name: find() for name, find in scenario.model.build().setup.sources.items()}
     except ValueError as error:
-        raise _model_error(scenario, error) from None
+        raise model_error(scenario, error) from None
 
 
 def _describe_problem(scenario: Scenario, model: Model, data: Dataset) -> ModelContext:
@@ -307,5 +254,6 @@ def _describe_problem(scenario: Scenario, model: Model, data: Dataset) -> ModelC
     )
 
 
-def _model_error(scenario: Scenario, error: ValueError) -> ScenarioError:
+def model_error(scenario: Scenario, error: ValueError) -> ScenarioError:
+    """Return an error that names the scenario and its model."""
     return ScenarioError(f"scenario {scenario.name!r}: model {scenario.model.kind!r}: {error}")

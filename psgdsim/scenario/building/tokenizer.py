@@ -76,7 +76,7 @@ def _tokenizer_files(folder: Path) -> list[Path]:
 
 
 def missing_tokenizer(scenario: Scenario, task: Task) -> Iterator[str]:
-    """Yield a reason against the run if a pretrained model would get bytes that nobody has asked for."""
+    """Yield a reason against the run if a pretrained model would get bytes that the scenario has not asked for."""
     prepared, data, source = task.model.setup.prepared, scenario.data, task.dataset.source
     if prepared is None or prepared.vocabulary is None or prepared.vocabulary.size <= MAX_BYTE_VOCABULARY:
         return

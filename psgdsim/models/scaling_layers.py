@@ -16,18 +16,21 @@ from psgdsim.base.lazy import np
 
 Arrays = Mapping[str, Any]
 
+Moments = tuple[tuple[float, ...], tuple[float, ...]]
+"""The mean and the spread of each column or channel."""
+
 _MAX_TRIALS: Final = 64
 
 _TOLERANCE: Final = 1e-3
 """The difference between two models' outputs that rounding explains, relative to the largest output."""
 
 
-class Fold(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class ScalingLayer(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A linear layer that has taken over a scaling.
 
     Attributes:
         weight: the name of the layer's weight.
-        bias: the name of its bias.
+        bias: the name of its bias; None if the means are 0, as then only the weight changes.
         axes: the weight's axes of inputs and of outputs; None for a last layer, which undoes the scale of the target.
         means: the mean of each column or channel, or of the target.
         spreads: likewise.
@@ -35,7 +38,7 @@ class Fold(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """
 
     weight: str
-    bias: str
+    bias: str | None
     axes: tuple[int, int] | None
     means: tuple[float, ...]
     spreads: tuple[float, ...]
@@ -51,7 +54,8 @@ class Fold(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return self._changed(arrays, -means / spreads, 1 / spreads)
 
     def _changed(self, arrays: Arrays, means: np.ndarray, spreads: np.ndarray) -> dict[str, Any]:
-        weight, bias = (np.asarray(arrays[name], np.float64) for name in (self.weight, self.bias))
+        weight = np.asarray(arrays[self.weight], np.float64)
+        bias = np.zeros(()) if self.bias is None else np.asarray(arrays[self.bias], np.float64)
         if self.axes is None:
             weight, bias = weight * spreads, bias * spreads + means
         else:
@@ -60,29 +64,38 @@ class Fold(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             num_copies = by_output.shape[-1] // len(means)
             by_output = by_output / spread_out(spreads, num_copies)
             shifts = (by_output * spread_out(means, num_copies)).reshape(len(by_output), -1).sum(axis=1)
-            weight, bias = np.moveaxis(by_output, (-1, 0), self.axes), bias - shifts.reshape(bias.shape)
-        changed = {self.weight: weight, self.bias: bias}
+            weight, bias = np.moveaxis(by_output, (-1, 0), self.axes), bias.ravel() - shifts
+        changed = {self.weight: weight}
+        if self.bias is not None:
+            changed[self.bias] = bias.reshape(arrays[self.bias].shape)
         return {**arrays, **{name: array.astype(arrays[name].dtype) for name, array in changed.items()}}
 
 
-def input_folds(arrays: Arrays, means: tuple[float, ...], spreads: tuple[float, ...]) -> Iterator[Fold]:
+def input_layers(arrays: Arrays, means: tuple[float, ...], spreads: tuple[float, ...]) -> Iterator[ScalingLayer]:
     """Yield the ways in which a layer's shape would let it scale the inputs."""
-    for weight, bias in _layers(arrays):
+    if not any(means) and len(spreads) == 1:  # as for bytes; a convolution before a batch norm has no bias
+        yield from (ScalingLayer(name, None, (0, 1), means, spreads) for name in arrays if arrays[name].ndim > 1)
+        return
+    for weight, bias in _weights_and_biases(arrays):
         shape = arrays[weight].shape
         for axes in itertools.permutations(range(len(shape)), 2):
             if shape[axes[0]] % len(means) or shape[axes[1]] != arrays[bias].size:
                 continue
-            yield Fold(weight, bias, (axes[0], axes[1]), means, spreads)
+            yield ScalingLayer(weight, bias, (axes[0], axes[1]), means, spreads)
             if shape[axes[0]] > len(means) > 1:
-                yield Fold(weight, bias, (axes[0], axes[1]), means, spreads, is_repeated=True)
+                yield ScalingLayer(weight, bias, (axes[0], axes[1]), means, spreads, is_repeated=True)
 
 
-def target_folds(arrays: Arrays, means: tuple[float, ...], spreads: tuple[float, ...]) -> Iterator[Fold]:
+def target_layers(arrays: Arrays, means: tuple[float, ...], spreads: tuple[float, ...]) -> Iterator[ScalingLayer]:
     """Yield the layers that have one output, and so could undo the scale of a target."""
-    return (Fold(weight, bias, None, means, spreads) for weight, bias in _layers(arrays) if arrays[bias].size == 1)
+    return (
+        ScalingLayer(weight, bias, None, means, spreads)
+        for weight, bias in _weights_and_biases(arrays)
+        if arrays[bias].size == 1
+    )
 
 
-def _layers(arrays: Arrays) -> Iterator[tuple[str, str]]:
+def _weights_and_biases(arrays: Arrays) -> Iterator[tuple[str, str]]:
     """Yield the names of each weight and of the biases beside it."""
 
     def layer_of(name: str) -> str:
@@ -98,10 +111,10 @@ def _layers(arrays: Arrays) -> Iterator[tuple[str, str]]:
                 yield weight, bias
 
 
-def find_fold(
-    candidates: Iterator[Fold], arrays: Arrays, outputs: Callable[[Arrays], Any], expected: np.ndarray
-) -> Fold | None:
-    """Return the first fold after which the model has the expected outputs."""
+def find_layer(
+    candidates: Iterator[ScalingLayer], arrays: Arrays, outputs: Callable[[Arrays], Any], expected: np.ndarray
+) -> ScalingLayer | None:
+    """Return the first candidate with which the model has the expected outputs."""
     tolerance = _TOLERANCE * np.abs(expected - expected.mean()).max() + 1e-6 * np.abs(expected).max()
     trials = itertools.islice(candidates, _MAX_TRIALS)
-    return next((fold for fold in trials if np.abs(outputs(fold.apply(arrays)) - expected).max() <= tolerance), None)
+    return next((layer for layer in trials if np.abs(outputs(layer.apply(arrays)) - expected).max() <= tolerance), None)
