@@ -110,6 +110,7 @@ class ModelContext(NamedTuple):
     target_scale: ColumnScale | None = None
     inherited: ModelMetadata = ModelMetadata()
     first_trial_id: int = 0
+    input_scale: ColumnScale | None = None
 
     @property
     def has_batches(self) -> bool:

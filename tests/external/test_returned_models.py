@@ -168,6 +168,30 @@ def test_a_module_that_cannot_be_copied_is_scaled_once_in_each_call():
     assert not net._forward_pre_hooks
 
 
+@pytest.mark.parametrize(
+    "loss", [None, lambda net, batch: F.cross_entropy(net(batch[0]), batch[1])], ids=["ours", "own"]
+)
+def test_codes_for_an_embedding_are_not_standardized(loss):
+    class Lookup(nn.Embedding):
+        def forward(self, codes):
+            return super().forward(codes[:, 0].long())
+
+    model, frame = from_torch(lambda: Lookup(9, 3), loss=loss), pd.DataFrame({"shop": Y**3})
+    with pytest.raises(PsgdsimError, match=r"an embedding looks up.*`data\.standardize: false`"):
+        train(model, frame, Y)
+    run = train(model, frame, Y, scales={"shop": [0, 1]})
+    assert_run_loss(run, run.module()(frame[NUM_TRAIN:]), Y[NUM_TRAIN:])
+
+
+def test_an_embedding_of_positions_may_get_a_standardized_table():
+    class WithPositions(nn.Embedding):
+        def forward(self, rows):
+            return rows @ super().forward(torch.arange(2))
+
+    run = train(from_torch(lambda: WithPositions(2, 3)), pd.DataFrame(VITALS), Y)
+    assert_run_loss(run, run.module()(VITALS[NUM_TRAIN:]), Y[NUM_TRAIN:])
+
+
 def test_whole_numbers_become_floats_for_a_recurrent_module():
     class Recurrent(nn.GRU):
         def forward(self, inputs):

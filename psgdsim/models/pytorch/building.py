@@ -241,6 +241,11 @@ def _refuse_outputs(params: Params, inputs: Any, key: Any) -> tuple[Any, Any]:  
 def _find_refusals(model: Model, network: TorchNetwork, code: UserCode) -> Iterator[str]:
     if torch.is_autocast_enabled(network.device.type):
         yield "torch.autocast around a run does not reach its steps; use it in the function for loss="
+    if trial_passes.embeds_scaled_columns(network):
+        yield (
+            "an embedding looks up the table's numbers, but these are standardised: write `data.standardize: false`, "
+            "or `data.scales: {COLUMN: [0, 1]}` for each column of codes"
+        )
     buffers = network.learnt_buffers()
     if model.has_shared_state or not buffers:
         return

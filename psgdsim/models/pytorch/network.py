@@ -112,6 +112,10 @@ class TorchNetwork:
         """Make a forward pass on the problem's samples."""
         return self.outputs(to_tensor(self.problem.inputs), is_training=is_training)
 
+    def probe_inputs(self, inputs: Tensor) -> Tensor:
+        """Make a training pass on other inputs, of the shape of the problem's."""
+        return self.outputs(inputs, is_training=True)
+
     def trial_pass(self, number: int) -> Tensor:
         """Make a training pass, on other samples than `probe` unless `number` is 0 or the samples stay at sites."""
         if not number or self.problem.first_trial_id:

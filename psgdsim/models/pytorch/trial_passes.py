@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import contextlib
-from typing import Final
+from typing import Any, Final
 
 from psgdsim.base.lazy import np
 from psgdsim.models.pytorch.devices import reseed, torch_scope
 from psgdsim.models.pytorch.network import TorchNetwork
-from psgdsim.models.pytorch.tensors import Tensor, torch
+from psgdsim.models.pytorch.tensors import Tensor, to_tensor, torch
 
 NUM_PASSES: Final = 4
 """The training passes, with other seeds and samples, that are compared to find branches."""
@@ -47,3 +47,35 @@ def reads_own_buffers(network: TorchNetwork) -> bool:
 
     with torch_scope(0, network.device), network.use_tensors({}), torch.no_grad():
         return not np.allclose(result(), result(), equal_nan=True)
+
+
+def embeds_scaled_columns(network: TorchNetwork) -> bool:
+    """Return whether a table's scaled numbers are truncated to the indices of an embedding, which merges most codes."""
+    scale = network.problem.input_scale
+    kinds = torch.nn.Embedding, torch.nn.EmbeddingBag
+    if scale is None or not any(isinstance(part, kinds) for part in network.module.modules()):
+        return False
+    is_scaled = torch.tensor([moments != (0, 1) for moments in zip(scale.means, scale.spreads, strict=True)])
+
+    def indices_at(value: float) -> list[Any]:
+        return _embedded_indices(network, torch.where(is_scaled, value, to_tensor(network.problem.inputs)))
+
+    with torch_scope(0, network.device), network.use_tensors({}), torch.no_grad():
+        return indices_at(0.0) == indices_at(0.49) != indices_at(1.0) == indices_at(1.49)
+
+
+def _embedded_indices(network: TorchNetwork, inputs: Tensor) -> list[Any]:
+    """Return the indices that the module's embeddings get in a pass."""
+    lookups = torch.nn.functional.embedding, torch.nn.functional.embedding_bag
+    indices = []
+
+    class Recorder(torch.overrides.TorchFunctionMode):  # type: ignore[misc]
+        def __torch_function__(self, function: Any, _types: Any, args: Any = (), kwargs: Any = None) -> Any:
+            if function in lookups:
+                indices.append(args[0].tolist())
+            return function(*args, **kwargs or {})
+
+    reseed(0, network.device)
+    with Recorder(), contextlib.suppress(Exception):  # a step reports what fails on real samples
+        network.probe_inputs(inputs)
+    return indices

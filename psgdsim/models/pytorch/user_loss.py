@@ -147,6 +147,10 @@ class UserLossNetwork(TorchNetwork):
         with torch.set_grad_enabled(self._needs_gradients or torch.is_grad_enabled()):
             return self._call_loss(*self.samples, is_training=is_training or self._needs_training)["loss"]
 
+    def probe_inputs(self, inputs: Tensor) -> Tensor:
+        """Return the training loss on other inputs, with the problem's targets."""
+        return self._call_loss(inputs, self.samples[1], is_training=True)["loss"]
+
     def trial_pass(self, number: int) -> Tensor:
         """Return the training loss, on other samples than `probe` unless `number` is 0 or the samples stay at sites."""
         is_first = not number or self.problem.first_trial_id

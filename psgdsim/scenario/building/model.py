@@ -119,7 +119,7 @@ def build_model(scenario: Scenario, dataset: Dataset) -> Model:
                 "with data at sites, the model is built on a made-up batch; from_torch(example=) gives one"
             )
         if dataset.input_scale is not None and scenario.model.build().facts.takes_arrays:
-            refusal.add_note("a module gets a table as floats: numbers standardised, and words one-hot")
+            refusal.add_note("a module gets a table as floats: words one-hot, and numbers scaled (data.standardize)")
         raise refusal from None
 
 
@@ -251,6 +251,7 @@ def _describe_problem(scenario: Scenario, model: Model, data: Dataset) -> ModelC
         inherited=initial_metadata_of(scenario.model),
         is_divided=parts > 1,
         first_trial_id=len(data.train_inputs) if data.sites else 0,
+        input_scale=data.input_scale,
     )
 
 
