@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple, NoReturn
 
 from psgdsim.base import rng
 from psgdsim.base.arrays.tensors import to_numpy
-from psgdsim.base.errors import PsgdsimError, ScenarioError, error_location
+from psgdsim.base.errors import PsgdsimError, ScenarioError, error_location, format_list
 from psgdsim.base.lazy import jax, np
 from psgdsim.base.libraries.extras import install_command
 from psgdsim.base.system.platforms import IS_LINUX
@@ -155,7 +155,11 @@ def _check_outputs(model: Model, network: TorchNetwork) -> None:
     expected = (*(problem.targets.shape[1:] if model.facts.is_language else ()), width)
     is_padded = model.facts.is_language and got[:-1] == expected[:-1] and got[-1] > width  # as vocabularies often are
     if got != expected and not is_padded:
-        raise ValueError(f"expected outputs of shape {expected} for a sample of this data; got {got}; or give loss=")
+        classes = f" with the classes {format_list(problem.class_names)}" if problem.class_names else ""
+        way_out = "predict='number' or loss=" if classes and got == (1,) else "loss="
+        raise ValueError(
+            f"expected outputs of shape {expected} for a sample of this data{classes}; got {got}; or give {way_out}"
+        )
     jax.eval_shape(model.loss, abstract_array((len(problem.targets), *got)), problem.targets)  # refuses other targets
     network.loss_fn = losses.TORCH_MEAN_LOSSES.get(model.loss)
 

@@ -18,6 +18,7 @@ from psgdsim.models.pytorch import losses
 from psgdsim.models.pytorch.building import UserCode, prepare_model, unprepared
 from psgdsim.models.pytorch.devices import torch_scope
 from psgdsim.models.pytorch.network import TorchNetwork
+from psgdsim.models.pytorch.probabilities import are_probabilities
 from psgdsim.models.pytorch.server import AggregateFn
 from psgdsim.models.pytorch.tensors import to_tensor, torch
 from psgdsim.models.pytorch.token_counts import CountFn, make_term_counter
@@ -244,12 +245,24 @@ def _choose_loss(model: Model, network: TorchNetwork) -> Model:
         )
     if model.loss is not layers.cross_entropy:
         return model
+    network.probability_modes = _probability_modes(network)
+    if network.probability_modes and network.output_shape != (1,):
+        network.notes.append("it ends in a softmax, so its outputs are taken for probabilities")
     if network.output_shape == (1,) and problem.targets[0].size == 1 and problem.is_binary():
-        network.notes.append("its one output is taken for a logit, with the binary cross-entropy as the loss")
+        output = "a probability" if network.probability_modes else "a logit"
+        network.notes.append(f"its one output is taken for {output}, with the binary cross-entropy as the loss")
         return replace(model, loss=losses.binary_loss, is_correct=losses.has_right_sign)
     if problem.targets.dtype.kind == "f":
         raise ValueError("the targets are floats: expected loss=, or predict='number' for half the squared error")
     return model
+
+
+def _probability_modes(network: TorchNetwork) -> tuple[bool, ...]:
+    """Return the values of `is_training` with which a classifier returns probabilities; some do only in evaluation."""
+    if not network.has_unit_outputs:
+        return ()
+    with torch_scope(0, network.device), network.use_tensors({}), torch.enable_grad():
+        return tuple(mode for mode in (False, True) if are_probabilities(network.probe(is_training=mode)))
 
 
 def _mixes_samples(network: TorchNetwork) -> bool:

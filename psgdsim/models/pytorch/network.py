@@ -16,7 +16,7 @@ from psgdsim.base.lazy import np
 from psgdsim.base.output.diagnostics import Diagnostic
 from psgdsim.models import weights
 from psgdsim.models.base import STATE_KEY, ModelContext
-from psgdsim.models.pytorch import devices, masks
+from psgdsim.models.pytorch import devices, masks, probabilities
 from psgdsim.models.pytorch.mutations import MutationWatcher, changed_in_training
 from psgdsim.models.pytorch.tensors import Tensor, Tensors, cast_like, channels_first, to_tensor, torch
 from psgdsim.models.pytorch.worker import RoundFn
@@ -47,6 +47,8 @@ class TorchNetwork:
         state: the buffers and frozen parameters that training changes, such as running means, named as in a
             model's parameters.
         output_shape: the shape of one sample's outputs.
+        has_unit_outputs: whether the first outputs were all from 0 to 1.
+        probability_modes: the values of `is_training` with which a classifier returns probabilities.
         loss_fn: `(outputs, targets) -> mean loss`, if PyTorch computes the loss.
         notes: notes for the user, one line each.
         warnings: the signs that the module is not computed as meant.
@@ -66,6 +68,8 @@ class TorchNetwork:
         "core. Keep state in buffers, and draw from the global generators of torch, numpy or random"
     )
     must_repeat = False
+    has_unit_outputs = False
+    probability_modes: tuple[bool, ...] = ()
     classes: tuple[str, ...] = ()
     formats_with_units: tuple[str, ...] = ()
 
@@ -106,7 +110,9 @@ class TorchNetwork:
     def inspect_outputs(self) -> None:
         """Run the module once to find the output shape."""
         with torch.no_grad():
-            self.output_shape = tuple(self.probe(is_training=False).shape[1:])
+            outputs = self.probe(is_training=False)
+        self.output_shape = tuple(outputs.shape[1:])
+        self.has_unit_outputs = not outputs.is_meta and bool(((outputs >= 0) & (outputs <= 1)).all())
 
     def probe(self, *, is_training: bool) -> Tensor:
         """Make a forward pass on the problem's samples."""
@@ -329,7 +335,8 @@ class TorchNetwork:
             )
         if self.problem.has_masks and outputs.ndim == 3 and outputs.shape[1] < self.problem.targets.shape[1]:
             outputs = torch.nn.functional.pad(outputs, (0, 0, 0, self.problem.targets.shape[1] - outputs.shape[1]))
-        return (outputs[:, None] if outputs.ndim == 1 else outputs).float()
+        outputs = (outputs[:, None] if outputs.ndim == 1 else outputs).float()
+        return probabilities.to_logits(outputs) if is_training in self.probability_modes else outputs
 
     def gradient(self, loss: Tensor) -> Tensors:
         """Return the gradient of each trained parameter; None for parameters that do not affect the loss."""
