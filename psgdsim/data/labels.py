@@ -46,12 +46,18 @@ def usual_spellings(counts: Mapping[str, int], distinct: Collection[str] = ()) -
     num_spellings = Counter(plain.values())
     num_letters = sum(len(word) == 1 and num > 1 for word, num in num_spellings.items())
     is_one_word = len(num_spellings) == 1 and not distinct  # as the genotypes AA, Aa and aa
-    if is_one_word or num_letters >= MIN_ALPHABET:
+    # People vary the first letter or all; `hid` and `hId`, with `had` and `hAd`, are codes.
+    num_codes = len({plain[word] for word in counts if _has_inner_capital(word) and num_spellings[plain[word]] > 1})
+    if is_one_word or num_letters >= MIN_ALPHABET or num_codes > 1:
         return {word: word for word in counts}
     usual: dict[str, str] = {}
     for word in sorted(counts, key=lambda word: (word not in distinct, -counts[word], word)):
         usual.setdefault(plain[word], word)
     return {word: word if word in distinct else usual[plain[word]] for word in counts}
+
+
+def _has_inner_capital(word: str) -> bool:
+    return word.isalpha() and word[0].islower() and not word.islower()
 
 
 def describe_merged(spellings: Mapping[str, str]) -> str:

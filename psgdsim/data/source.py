@@ -32,6 +32,7 @@ class DataProvenance:
             and the form of that key's value.
         are_classes_guessed: whether whole numbers are classes although the scenario does not say so.
         time_column: the column that tells the order of a time series, if there is one.
+        date_orders: column -> whether its dates have the day or the month first, as in `dates.detect_order`.
         refusals: the reasons why a new run must not train on the data; a stored run can still be exported.
     """
 
@@ -52,6 +53,7 @@ class DataProvenance:
     derived: dict[str, tuple[str, str]] = field(default_factory=dict)
     are_classes_guessed: bool = False
     time_column: str = ""
+    date_orders: dict[str, str] = field(default_factory=dict)
     refusals: list[str] = field(default_factory=list)
 
     def derive(self, key: str, facts: str, example: str) -> None:

@@ -192,6 +192,33 @@ def test_an_embedding_of_positions_may_get_a_standardized_table():
     assert_run_loss(run, run.module()(VITALS[NUM_TRAIN:]), Y[NUM_TRAIN:])
 
 
+@pytest.mark.parametrize(
+    ("width", "ending"), [(1, [nn.Sigmoid(), nn.Flatten(0)]), (3, [nn.Softmax(1)])], ids=["sigmoid", "softmax"]
+)
+def test_a_classifier_that_returns_probabilities_trains_as_with_logits(width, ending):
+    inputs, targets = pd.DataFrame(VITALS), Y % max(2, width)
+    with_logits = train(from_torch(flat(2, width)), inputs, targets)
+    run = train(from_torch(lambda: nn.Sequential(*flat(2, width)(), *copy.deepcopy(ending))), inputs, targets)
+    assert run.summary["final"] == pytest.approx(with_logits.summary["final"], rel=1e-4)
+    outputs = run.module()(inputs[NUM_TRAIN:]).detach().numpy()
+    predicted = outputs > 0.5 if width == 1 else outputs.argmax(1)
+    assert np.mean(predicted == targets[NUM_TRAIN:]) == pytest.approx(run.summary["final"]["test_accuracy"])
+
+
+def test_a_module_takes_a_few_rows_of_its_file_as_pandas_reads_them():
+    days = pd.date_range("2024-01-01", periods=NUM).strftime("%d/%m/%Y")
+    table = pd.DataFrame({"day": days, "airbag": np.array(["None", "one", "two"])[Y], "ill": Y})
+    table.to_csv("cars.csv", index=False)
+    data = {"kind": "table", "path": "cars.csv", "test_share": 0.0625, "in_order": True}
+    run = psgdsim.run(small_scenario(world_size=2, data=data), model=from_torch(flat(4)), quiet=True)
+    last_rows = pd.read_csv("cars.csv")[-6:]
+    assert last_rows["airbag"].isna().any()
+    assert_run_loss(run, run.module()(last_rows), Y[-6:])
+    expected = run.module()(table)[-5:]
+    torch.testing.assert_close(run.module()(last_rows[1:]), expected)  # from 1 to 5 April
+    torch.testing.assert_close(torch.compile(run.module(), backend="eager")(last_rows[1:]), expected)
+
+
 def test_whole_numbers_become_floats_for_a_recurrent_module():
     class Recurrent(nn.GRU):
         def forward(self, inputs):

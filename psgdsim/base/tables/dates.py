@@ -42,7 +42,7 @@ _FORM_BY_ORDER: Final = {
     "month first": re.compile(rf"{_MONTH}[-/]{_DAY}[-/]{_ANY_YEAR}{_TIME}", re.IGNORECASE),
 }
 _DATE_LIKE: Final = re.compile(
-    rf"\d{{1,4}}([./ -])(\d{{1,2}}|[A-Za-z]{{3}})\1\d{{1,4}}(\b|T)|\d{{4}}-W\d\d|(?i:{_MONTH_NAME})-\d\d$"
+    rf"(?:\d\d?|\d{{4}})([./ -])(\d{{1,2}}|[A-Za-z]{{3}})\1\d{{1,4}}(\b|T)|\d{{4}}-W\d\d|(?i:{_MONTH_NAME})-\d\d$"
 )
 """Dates, even if the order of day, month and year is ambiguous."""
 

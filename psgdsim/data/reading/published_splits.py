@@ -148,15 +148,28 @@ def group_by_split(items: Sequence[T], splits: Sequence[str | None], source: Dat
 
 def files_by_split(files: Sequence[Path], folder: Path, source: DataProvenance) -> FileSplits[Path]:
     """Group the files in or below a folder by the split named in each path."""
-    return group_by_split(files, infer_splits([file.relative_to(folder).as_posix() for file in files]), source)
+    splits = infer_splits([file.relative_to(folder).as_posix() for file in files])
+    if not any(splits):
+        _refuse_pooled_test_file(files, source)
+    return group_by_split(files, splits, source)
+
+
+def _refuse_pooled_test_file(files: Sequence[Path], source: DataProvenance) -> None:
+    """Refuse to train on both `datatraining.txt` and `datatest.txt`, whose splits are no whole words."""
+    for file in files:
+        if "train" in file.name.lower() and (test := find_test_file(file)) in files:
+            source.refuse(
+                f"{test} would be trained on: name {file.name} as data.path and it as data.test_path, or put _train "
+                "and _test into the files' names"
+            )
+            return
 
 
 def find_test_file(file: Path) -> Path | None:
     """Return the published test file beside a file to train on: `test.csv` for `train.csv`, `a9a.t` for `a9a`."""
     plain = COMPRESSION_SUFFIX.sub("", file.name)
     names = [f"{plain}.t{file.name[len(plain) :]}"]
-    if "train" in splits_in_name(file.name):
-        names += [file.name.replace(train, test) for train, test in _TEST_FOR_TRAIN]
+    names += [file.name.replace(train, test) for train, test in _TEST_FOR_TRAIN]
     if plain.endswith(".data"):  # as in the UCI repository
         names.append(file.name.replace(".data", ".test"))
     if not file.is_file():

@@ -342,6 +342,7 @@ class TableReader:
                 raise table.error(
                     f"{table.target.name}: expected two classes or more; all rows have the same one, or none: in CSV, "
                     "cells such as -, ? and NA are missing values, unless the column is in as_text"
+                    + ("" if self._request.target else "; or name another column as data.target")
                 )
             return np.asarray(summary.classes.renumber(_class_names(found[0]), self._target_place)[found[1]])
         if (scale := summary.target_scale) is not None:

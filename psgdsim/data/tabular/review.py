@@ -26,6 +26,7 @@ def review_columns(
     for column in dict.fromkeys([*features, target]):
         if column.date_order:
             source.guesses.append(f"the dates in {format_value(column.name)} have the {column.date_order}")
+    source.date_orders = {column.name: column.date_order for column in encoded.columns if column.date_order}
     doubtful = [column for column in features if column is not target and column.name not in confirmed]
     _refuse_names(encoded, doubtful, num_rows)
 

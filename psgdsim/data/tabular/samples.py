@@ -11,12 +11,15 @@ from psgdsim.data.hold_out import HoldOut
 from psgdsim.data.splits import fixed_permutation
 from psgdsim.data.tabular.request import EncodedTable
 from psgdsim.data.tabular.store import ColumnEncoder, no_target_reason
-from psgdsim.data.tabular.titles import TIME_NAMES
+from psgdsim.data.tabular.titles import TIME_NAMES, TIME_PARTS
 
 SortBy = str | Literal[False] | None
 
 _MAX_RESTARTS: Final = 0.25
 """The share of rows at which an hour or a counter may begin anew; a column that falls more often is shuffled."""
+
+_MIN_ROWS_PER_TIME: Final = 1.5
+"""With fewer rows for each time, on average, a few repeated times are no sign of several series."""
 
 
 class TableSamples(NamedTuple):
@@ -44,6 +47,8 @@ def choose_samples(
     kept = np.flatnonzero(np.isfinite(encoded.values(encoded.target)))
     encoded.source.drop(no_target_reason(encoded.target), len(encoded.matrix) - len(kept))
     kept = _sort_by_time(encoded, kept, sort_by) if is_series and sort_by is not False else kept
+    if window and encoded.source.time_column:
+        _refuse_mixed_series(encoded, kept)
     groups, is_held_out = _row_groups(encoded)[kept], kept >= encoded.num_train
     if window:
         order, sources = _window_samples(2 * groups + is_held_out, window)
@@ -121,6 +126,30 @@ def _column_to_sort_by(
             f"{names[0]!r}` if that tells the time, or `data.sort_by: false` for the order of the file"
         )
     return None
+
+
+def _refuse_mixed_series(encoded: EncodedTable, rows: np.ndarray) -> None:
+    """Refuse rows, sorted by time, that have several series side by side, such as one for each shop."""
+    time = next(column for column in encoded.columns if column.name == encoded.source.time_column)
+    series = 2 * _row_groups(encoded)[rows] + (rows >= encoded.num_train)
+    times = np.unique(encoded.values(time)[rows], return_inverse=True)[1]
+    _, moments, sizes = np.unique(
+        times * (int(series.max(initial=0)) + 1) + series, return_inverse=True, return_counts=True
+    )
+    if len(sizes) * _MIN_ROWS_PER_TIME > len(rows):
+        return
+    for column in encoded.columns:
+        if column in (time, encoded.target, encoded.group) or TIME_PARTS.fullmatch(column.name):
+            continue
+        names, codes = np.unique(encoded.values(column)[rows], return_inverse=True)
+        is_once_per_time = len(np.unique(moments * len(names) + codes)) == len(rows)
+        if is_once_per_time and len(names) <= 2 * sizes.max() and len(sizes) > 2:
+            encoded.source.refuse(
+                f"{encoded.path}: each {format_value(column.name)} has its own row for a {format_value(time.name)}, so "
+                f"windows would mix them: write `data.group: {column.name!r}` for a series each, or `data.sort_by: "
+                "false` for one series in the order of the file"
+            )
+            return
 
 
 def _row_groups(encoded: EncodedTable) -> np.ndarray:

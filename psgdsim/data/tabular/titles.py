@@ -13,6 +13,11 @@ from psgdsim.base.errors import format_value
 TIME_NAMES: Final = re.compile(r"t|time|timestamp|date|datetime|year|unix(_?time)?", re.IGNORECASE)
 """Columns of numbers that say when a row was measured."""
 
+TIME_PARTS: Final = re.compile(
+    r"(h|hr|hour|min|minute|second|day|week|month|quarter|step|period|time)s?", re.IGNORECASE
+)
+"""Columns that may divide the time of another."""
+
 _SURE_TARGETS: Final = ("label", "labels", "target")
 _LIKELY_TARGETS: Final = ("class", "y")
 

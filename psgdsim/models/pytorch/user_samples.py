@@ -7,6 +7,7 @@ leave the module's class and `state_dict` as they are.
 from __future__ import annotations
 
 import copy
+import sys
 from collections.abc import Callable, Mapping, MutableMapping, Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -125,7 +126,11 @@ class _InputHook:
         return (), {**keywords, **{name: self._for_module(module, keywords[name]) for name in names}}
 
     def _for_module(self, module: Any, samples: Any) -> Any:
-        inputs = self.convert(samples)
+        convert = self.convert.__call__
+        # `torch.compile` cannot follow pandas or numpy here; `disable` would import it, which takes a second.
+        if not isinstance(samples, torch.Tensor) and "torch._dynamo" in sys.modules:
+            convert = torch.compiler.disable(convert)
+        inputs = convert(samples)
         if not torch.is_tensor(inputs):
             return inputs
         like = _float_parameter(module)

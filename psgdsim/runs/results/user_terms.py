@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from typing import Any, Final
 
@@ -10,6 +11,7 @@ from psgdsim.base.lazy import LazyModule, jax, np
 from psgdsim.base.output.log import warn
 from psgdsim.core.task import Task
 from psgdsim.data.base import Dataset
+from psgdsim.data.source import DataProvenance
 from psgdsim.data.tabular.frames import UNNAMED_INDEX
 from psgdsim.data.tabular.new_rows import FrameEncoder, SeriesKeys
 from psgdsim.data.tabular.summary import input_scale_of
@@ -18,6 +20,8 @@ from psgdsim.models.pytorch import user_samples
 from psgdsim.models.pytorch.tensors import channels_first, to_tensor, torch
 
 sample_layers: Any = LazyModule("psgdsim.models.pytorch.sample_layers")
+
+_TYPED_FILE: Final = re.compile(r"\.(arrow|parquet|feather|json|ndjson)", re.IGNORECASE)
 
 MAX_LABEL: Final = 1000
 """Larger whole numbers, such as years, are names of classes, and no indices of outputs."""
@@ -51,7 +55,18 @@ def _table_inputs(task: Task, data_keys: Mapping[str, Any]) -> user_samples.Tabl
     data = task.dataset
     scale = data.input_scale or input_scale_of(data.input_columns)
     first_number = 0 if data_keys.get("as_passed") else 1
-    encoder = FrameEncoder(data.input_columns, scale.names, first_number, _series_keys(data, data_keys))
+    source = data.source or DataProvenance()
+    encoder = FrameEncoder(
+        data.input_columns,
+        scale.names,
+        first_number,
+        _series_keys(data, data_keys),
+        source.date_orders,
+        is_from_text=not any(
+            _TYPED_FILE.search(name) for name in source.files.get("train", [data_keys.get("path", "")])
+        ),
+        incomplete=tuple(source.filled),
+    )
     layer = sample_layers.ScaleColumns(scale, is_scaled=data.input_scale is not None)
     return user_samples.TableInputs(layer, scale.names, encoder)
 

@@ -164,6 +164,12 @@ def test_letter_case_that_carries_the_meaning_is_kept(words):
     assert list(usual_spellings(dict.fromkeys(words, 1)).values()) == words
 
 
+def test_codes_with_capitals_inside_stay_apart():
+    vowels = ["hid", "hId", "had", "hAd", "hod"]  # as in Deterding's data
+    assert list(usual_spellings(dict.fromkeys(vowels, 90)).values()) == vowels
+    assert usual_spellings({"iPhone": 9, "iphone": 3, "other": 5})["iphone"] == "iPhone"
+
+
 def test_test_data_with_other_classes_is_refused():
     write(a=A, y=np.where(ODD, "yes", "no"))
     write("u.csv", a=A, y=ODD)
@@ -265,6 +271,28 @@ def test_a_test_file_beside_the_table_is_used_and_watched(train, test):
     assert len(load(path=train, hold_out="rows").test_targets) == 12
     write(test, a=A[:4])
     assert len(load(path=train).test_targets) == 12
+
+
+def test_a_split_within_a_word_is_not_pooled():
+    write("d/datatraining.csv", a=A, y=ODD)
+    write("d/datatest.csv", a=B[:10], y=ODD[:10])
+    assert_refused("datatest.csv would be trained on: name datatraining.csv as data.path", path="d")
+    assert len(load(path="d/datatraining.csv").test_targets) == 10
+
+
+@pytest.mark.parametrize("order", [ROWS, np.argsort(ROWS % 3, kind="stable")], ids=["by date", "by shop"])
+@pytest.mark.parametrize("shops", [["a", "b", "c"], [7, 8, 9]])
+def test_windows_do_not_mix_series(order, shops):
+    days = pd.date_range("2024-01-01", periods=NUM // 3).repeat(3)[order]
+    write(shop=np.array(shops)[ROWS % 3][order], date=days, y=A[order])
+    assert_refused("windows would mix them: write `data.group: 'shop'`", REGRESSION, window=2)
+    assert load(REGRESSION, window=2, group="shop").input_shape == (2, 2)
+    assert load(REGRESSION, window=2, sort_by=False).input_shape[0] == 2
+
+
+def test_hours_of_a_date_are_one_series():
+    write(date=pd.date_range("2024-01-01", periods=NUM // 3).repeat(3), hr=8 * (ROWS % 3), a=B, y=A)
+    assert load(REGRESSION, window=2).input_shape == (2, 4)
 
 
 def test_a_folder_gives_the_rows_of_all_formats_once():
