@@ -68,7 +68,7 @@ def table(
         test_share: share of the rows that is for testing, unless the data has a test split.
         in_order: test with the last rows, as for measurements over time, instead of rows chosen at random.
         window: for a time series: the number of preceding rows that the model sees, with their targets, in the shape
-            `(window, inputs)`. Implies `in_order`.
+            `(window, inputs)`. Implies `in_order`. Several series side by side need `group`.
         group: a column with each row's group; partitions use it, and the model does not see it. Each group is a
             separate time series.
         as_text: columns whose values are names as written, even if they look like numbers, dates or each other.

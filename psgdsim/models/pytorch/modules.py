@@ -55,7 +55,8 @@ def from_torch(
             unchanged.
         predict: as in `from_flax`; selects the loss if there is no `loss`. The module then receives a batch, images
             as `(samples, channels, height, width)` and integers as int64, and returns a tensor or an object with
-            `logits`. With a `loss`, `token` adds the perplexity to the summary.
+            `logits`. A classifier may end in a softmax, or with one output in a sigmoid. With a `loss`, `token` adds
+            the perplexity to the summary.
         state: as in `Model`. A list of names, such as `["teacher.*"]`, is `shared`, and adds buffers and frozen
             parameters that change too rarely for psgdsim to detect.
         loss: `(module, batch) -> loss`, any PyTorch code. The batch is as from a `DataLoader`, on the module's
