@@ -18,6 +18,8 @@ SortBy = str | Literal[False] | None
 _MAX_RESTARTS: Final = 0.25
 """The share of rows at which an hour or a counter may begin anew; a column that falls more often is shuffled."""
 
+_MIN_TIMES: Final = 3
+
 _MIN_ROWS_PER_TIME: Final = 1.5
 """With fewer rows for each time, on average, a few repeated times are no sign of several series."""
 
@@ -132,24 +134,28 @@ def _refuse_mixed_series(encoded: EncodedTable, rows: np.ndarray) -> None:
     """Refuse rows, sorted by time, that have several series side by side, such as one for each shop."""
     time = next(column for column in encoded.columns if column.name == encoded.source.time_column)
     series = 2 * _row_groups(encoded)[rows] + (rows >= encoded.num_train)
-    times = np.unique(encoded.values(time)[rows], return_inverse=True)[1]
-    _, moments, sizes = np.unique(
-        times * (int(series.max(initial=0)) + 1) + series, return_inverse=True, return_counts=True
-    )
-    if len(sizes) * _MIN_ROWS_PER_TIME > len(rows):
+    moments = _number_pairs(encoded.values(time)[rows], series)
+    rows_per_moment = np.bincount(moments)
+    if len(rows_per_moment) < _MIN_TIMES or rows_per_moment.mean() < _MIN_ROWS_PER_TIME:
         return
     for column in encoded.columns:
         if column in (time, encoded.target, encoded.group) or TIME_PARTS.fullmatch(column.name):
             continue
-        names, codes = np.unique(encoded.values(column)[rows], return_inverse=True)
-        is_once_per_time = len(np.unique(moments * len(names) + codes)) == len(rows)
-        if is_once_per_time and len(names) <= 2 * sizes.max() and len(sizes) > 2:
+        values = encoded.values(column)[rows]
+        has_few_values = len(np.unique(values)) <= 2 * rows_per_moment.max()  # some series may begin later
+        if has_few_values and _number_pairs(moments, values).max() + 1 == len(rows):
             encoded.source.refuse(
                 f"{encoded.path}: each {format_value(column.name)} has its own row for a {format_value(time.name)}, so "
                 f"windows would mix them: write `data.group: {column.name!r}` for a series each, or `data.sort_by: "
                 "false` for one series in the order of the file"
             )
             return
+
+
+def _number_pairs(first: np.ndarray, second: np.ndarray) -> np.ndarray:
+    """Return a number from 0 on for each row, which is equal where both values are."""
+    codes = [np.unique(values, return_inverse=True)[1] for values in (first, second)]
+    return np.unique(codes[0] * len(second) + codes[1], return_inverse=True)[1]
 
 
 def _row_groups(encoded: EncodedTable) -> np.ndarray:
