@@ -301,6 +301,8 @@ class Draw:
         self._grow([{"batch_size": None, "global_batch_size": samples}])
 
     def _add_timed_as(self) -> None:
+        if self._world_size == MANY_WORKERS and "bucket_size" in self.scenario["strategy"]:
+            return  # a collective for each array of the large model would take minutes
         if self._grow([{"timed_as": LARGE}]):
             self._grow_half_of(TIMED_AS)
 
