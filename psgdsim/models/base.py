@@ -300,6 +300,7 @@ class PreparedModelInfo:
         reads_state: whether PyTorch's training may read the state, which is then more than running means.
         origins: the initial values of large integer buffers, by the names of the state arrays that have their changes.
         gets_channels_first: whether the module gets images as `(samples, channels, height, width)`.
+        gives_probabilities: whether a classifier's module returns probabilities in evaluation, and no logits.
         vocabulary: the tokens of a checkpoint of `transformers` in the model, if there is one for texts.
     """
 
@@ -327,6 +328,7 @@ class PreparedModelInfo:
     reads_state: bool = False
     origins: Mapping[str, Any] = field(default_factory=dict)
     gets_channels_first: bool = False
+    gives_probabilities: bool = False
     vocabulary: PretrainedVocabulary | None = None
 
 

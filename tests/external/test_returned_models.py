@@ -16,6 +16,7 @@ from safetensors.numpy import load_file
 import psgdsim
 from psgdsim.errors import PsgdsimError
 from psgdsim.models import from_torch
+from psgdsim.models.pytorch.losses import make_pair_loss
 
 torch = pytest.importorskip("torch")
 nn, F = torch.nn, torch.nn.functional
@@ -203,6 +204,24 @@ def test_a_classifier_that_returns_probabilities_trains_as_with_logits(width, en
     outputs = run.module()(inputs[NUM_TRAIN:]).detach().numpy()
     predicted = outputs > 0.5 if width == 1 else outputs.argmax(1)
     assert np.mean(predicted == targets[NUM_TRAIN:]) == pytest.approx(run.summary["final"]["test_accuracy"])
+
+
+def test_probabilities_of_one_class_of_renumbered_labels_and_of_collated_batches():
+    class SecondClass(nn.Linear):
+        def forward(self, rows):
+            return super().forward(rows).softmax(1)[:, 1]
+
+    frame, is_odd = pd.DataFrame(VITALS), torch.as_tensor(Y[NUM_TRAIN:] % 2).float()
+    run = train(from_torch(lambda: SecondClass(2, 2)), frame, Y % 2)
+    own = F.binary_cross_entropy(run.module()(frame[NUM_TRAIN:]), is_odd)
+    assert own.item() == pytest.approx(run.summary["final"]["test_loss"], rel=1e-4)
+
+    run = train(from_torch(lambda: nn.Sequential(nn.Linear(2, 3), nn.Softmax(1))), frame, 2 * Y + 1)
+    assert_run_loss(run, run.module()(frame[NUM_TRAIN:]).log(), 2 * Y[NUM_TRAIN:] + 1)
+
+    batch = torch.tensor([[2.0, 0, -1], [0.5, 1, 0]]), torch.tensor([0, 2])
+    for net in (nn.Identity(), nn.Softmax(1)):
+        torch.testing.assert_close(make_pair_loss("class")(net, batch)["loss"], F.cross_entropy(*batch))
 
 
 def test_a_module_takes_a_few_rows_of_its_file_as_pandas_reads_them():

@@ -26,7 +26,7 @@ from psgdsim.data.summaries import ClassSummary
 from psgdsim.data.tabular.missing import record_missing
 from psgdsim.data.tabular.moments import ColumnMoments, column_moments, scaling_moments, without_rare_values
 from psgdsim.data.tabular.reading import read_table
-from psgdsim.data.tabular.request import Request
+from psgdsim.data.tabular.request import TableRequest
 from psgdsim.data.tabular.review import review_columns
 from psgdsim.data.tabular.samples import SortBy, choose_samples
 from psgdsim.data.tabular.store import ColumnEncoder
@@ -56,7 +56,7 @@ class TableOptions(NamedTuple):
 class TableReader:
     """The `SampleReader` of a table; a site's summary has no word or number that only few rows have."""
 
-    def __init__(self, request: Request, options: TableOptions, *, is_site: bool = False) -> None:
+    def __init__(self, request: TableRequest, options: TableOptions, *, is_site: bool = False) -> None:
         self._request, self._options = replace(request, is_site=is_site), options
         self._table = table = read_table(self._request)
         self._samples = choose_samples(
@@ -288,7 +288,7 @@ class TableReader:
             return TableReader(request, self._options, is_site=True)._encode(summary)  # noqa: SLF001 (the same class)
         return self._encode(summary)
 
-    def _request_for(self, summary: TableSummary) -> Request:
+    def _request_for(self, summary: TableSummary) -> TableRequest:
         """Return the request that reads what only other sites' tables show to be there: words, or LIBSVM features."""
         request, own = self._request, {column.name: column for column in self._features}
         if self._table.is_sparse and any(column.name not in own for column in summary.columns):

@@ -21,7 +21,7 @@ from psgdsim.data.reading import cache as table_cache
 from psgdsim.data.reading.table_files import TableFile
 from psgdsim.data.source import DataProvenance
 from psgdsim.data.tabular import repairs
-from psgdsim.data.tabular.request import MAX_CATEGORIES, EncodedTable, Request
+from psgdsim.data.tabular.request import MAX_CATEGORIES, EncodedTable, TableRequest
 from psgdsim.data.tabular.store import ColumnEncoder, infer_column_kind, store_rows
 from psgdsim.data.tabular.titles import TIME_NAMES, KnownNames, named_target
 
@@ -32,7 +32,7 @@ _HIDDEN_LABELS: Final = frozenset({"-1", "-1.0"})
 """The label of every test sample in data sets that do not publish test labels."""
 
 
-def read_table(request: Request) -> EncodedTable:
+def read_table(request: TableRequest) -> EncodedTable:
     """Return the table that a scenario asks for.
 
     Raises:
@@ -50,7 +50,7 @@ def read_table(request: Request) -> EncodedTable:
     return table._replace(cache_entry=entry)
 
 
-def _cache_entry(request: Request) -> Path | None:
+def _cache_entry(request: TableRequest) -> Path | None:
     source = DataProvenance()
     splits = request.find_files(source)
     if detect_format(splits.train[0].path) in ("arrow", "numpy"):  # these are read as fast as the cache
@@ -86,7 +86,7 @@ def _restore_table(path: str, matrix: np.ndarray, metadata: dict[str, Any]) -> E
 
 
 class _TableReader:
-    def __init__(self, request: Request) -> None:
+    def __init__(self, request: TableRequest) -> None:
         self.request, self.source = request, DataProvenance()
         self.splits = request.find_files(self.source)
         self.names = KnownNames([*request.leave_out, *request.keep, *request.named_columns])

@@ -10,7 +10,7 @@ from psgdsim.base.errors import format_value
 from psgdsim.base.lazy import np
 from psgdsim.data.labels import describe_merged, usual_spellings
 from psgdsim.data.source import DataProvenance
-from psgdsim.data.tabular.request import MAX_CATEGORIES, EncodedTable, Request
+from psgdsim.data.tabular.request import MAX_CATEGORIES, EncodedTable, TableRequest
 from psgdsim.data.tabular.store import ColumnEncoder
 from psgdsim.data.tabular.titles import TIME_NAMES
 
@@ -33,7 +33,7 @@ _MEASURED_TITLE: Final = re.compile(
 """Quantities that may rise by 1 from row to row, and variables such as `x1`; `i` and `n` count."""
 
 
-def merge_spellings(table: EncodedTable, request: Request) -> None:
+def merge_spellings(table: EncodedTable, request: TableRequest) -> None:
     """Give each word of the inputs and the target one spelling, in place."""
     for place, column in enumerate(table.columns):
         are_categories = column is not table.group and column.name != request.text and not column.is_left_out
@@ -81,7 +81,7 @@ def has_identifier_title(name: str) -> bool:
     return bool(_IDENTIFIER_TITLE.fullmatch(name))
 
 
-def leave_out_row_numbers(table: EncodedTable, request: Request, *, has_titles: bool) -> None:
+def leave_out_row_numbers(table: EncodedTable, request: TableRequest, *, has_titles: bool) -> None:
     """Mark the columns that only number the rows as left out.
 
     Raises:
@@ -121,7 +121,7 @@ def _numbers_the_rows(column: ColumnEncoder, cells: np.ndarray, *, is_first: boo
     return bool(values[0] in (0, 1) and np.mean(np.diff(values) == 1) >= _NEARLY_ALL)
 
 
-def refuse_doubtful_targets(table: EncodedTable, request: Request, marks: Mapping[str, int]) -> None:
+def refuse_doubtful_targets(table: EncodedTable, request: TableRequest, marks: Mapping[str, int]) -> None:
     """Refuse to drop rows whose target is infinite, or one of the counted `marks` that may be a class."""
     target, source = table.target, table.source
     name = format_value(target.name)

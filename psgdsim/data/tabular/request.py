@@ -21,7 +21,7 @@ MAX_CATEGORIES: Final = 1000
 
 
 @dataclass(frozen=True)
-class Request:
+class TableRequest:
     """The arguments of `table` that determine which data is read.
 
     A site's table may lack columns that are left out, and `indices` are the LIBSVM features of all sites.
@@ -60,7 +60,7 @@ class Request:
 
     def with_written(
         self, classes: Sequence[str], categories: Mapping[str, Sequence[str]], scales: Mapping[str, tuple[float, float]]
-    ) -> Request:
+    ) -> TableRequest:
         """Return the request with the scenario's classes, categories and scales."""
         words = {name: tuple(map(str, texts)) for name, texts in categories.items()}
         return replace(self, classes=tuple(map(str, classes)), categories=words, scales=dict(scales))

@@ -18,7 +18,7 @@ from psgdsim.data.memory import within_memory
 from psgdsim.data.passed_arrays import load_passed
 from psgdsim.data.summaries import dataset_or_reader
 from psgdsim.data.tabular.encoding import TableOptions, TableReader
-from psgdsim.data.tabular.request import Request
+from psgdsim.data.tabular.request import TableRequest
 
 
 @register_dataset("table")
@@ -105,7 +105,9 @@ def table(
         header = True
     is_series = in_order or window is not None
     has_classes = predict == "class" or bool(classes)
-    request = Request(path, test_path, header, target, group, leave_out, as_text, has_classes, is_series, text, quoting)
+    request = TableRequest(
+        path, test_path, header, target, group, leave_out, as_text, has_classes, is_series, text, quoting
+    )
     request = request.with_written(classes, categories or {}, scales or {})
     request = replace(request, keep=keep, sort_by=sort_by or None)
     _check_written(request, predict)
@@ -148,7 +150,7 @@ def _check_text(text: str | None, tokenizer: str | None, window: int | None, tak
         raise ValueError(f"text: expected a column that is not target, group or left out, and no window; got {text!r}")
 
 
-def _check_written(request: Request, predict: str | None) -> None:
+def _check_written(request: TableRequest, predict: str | None) -> None:
     """Raise `ValueError` if the classes, categories and scales in the scenario contradict each other."""
     if request.classes and predict == "number":
         raise ValueError("classes: expected none with predict: number")

@@ -300,6 +300,7 @@ def _prepared_info(network: TorchNetwork, host: HostExecutor) -> PreparedModelIn
         multiplications=lambda: sum(work(network.parameters).values()) / len(network.problem.inputs),
         classes=network.classes,
         gets_channels_first=network.problem.has_images,
+        gives_probabilities=False in network.probability_modes,
         reads_state=bool(network.learnt_buffers()),
         origins={name: to_numpy(origin) for name, origin in network.origins.items()},
         formats_with_units=network.formats_with_units,

@@ -9,6 +9,7 @@ from psgdsim.base.errors import format_value
 from psgdsim.base.lazy import jax
 from psgdsim.base.types import Array
 from psgdsim.models import layers
+from psgdsim.models.pytorch.probabilities import logits_of
 from psgdsim.models.pytorch.tensors import Tensor, Tensors, torch
 
 IGNORE_INDEX: Final = -100
@@ -61,6 +62,7 @@ def make_pair_loss(predict: str) -> Callable[[Any, Any], Tensors]:
         are_logits = isinstance(outputs, torch.Tensor) and outputs.shape[:-1] == targets.shape and outputs.shape[-1] > 1
         if predict == "number" or not are_logits or targets.is_floating_point():
             raise ValueError(f"the outputs and targets do not fit predict={predict!r}; give loss=")
+        outputs = logits_of(outputs) if predict == "class" else outputs
         is_correct = (outputs.argmax(-1) == targets)[targets != IGNORE_INDEX]
         return {"loss": _cross_entropy(outputs, targets), "accuracy": is_correct.float().mean()}
 

@@ -7,21 +7,32 @@ from typing import Final
 
 from psgdsim.models.pytorch.tensors import Tensor, torch
 
-_RESHAPES: Final = re.compile(r"(View|UnsafeView|Reshape|ReshapeAlias|Squeeze|Unsqueeze|Select|Clone|ToCopy)Backward\d")
+_RESHAPES: Final = re.compile(r"((Unsafe)?View|Reshape(Alias)?|(Uns|S)queeze|Select|Slice|Clone|ToCopy)Backward\d")
 """The steps of autograd that leave the values as they are."""
+
+_SUM_TOLERANCE: Final = 0.02
+"""A softmax in bfloat16 adds up to 1 only roughly."""
 
 
 def are_probabilities(outputs: Tensor) -> bool:
-    """Return whether outputs with a gradient come from a sigmoid, or if a sample has several, from their softmax."""
+    """Return whether outputs with a gradient are one probability for each sample, or a softmax over its classes."""
     step = outputs.grad_fn
     while step is not None and _RESHAPES.fullmatch(step.name()):
         step = step.next_functions[0][0]
     if step is None:
         return False
     if outputs.shape[-1] == 1:
-        return bool(step.name().startswith("SigmoidBackward"))
+        return bool(step.name().startswith(("SigmoidBackward", "SoftmaxBackward")))  # as in `softmax(x)[:, 1]`
     sums = outputs.detach().sum(-1)
-    return bool(step.name().startswith("SoftmaxBackward") and torch.allclose(sums, torch.ones_like(sums), atol=0.02))
+    return bool(
+        step.name().startswith("SoftmaxBackward") and torch.allclose(sums, torch.ones_like(sums), atol=_SUM_TOLERANCE)
+    )
+
+
+def logits_of(outputs: Tensor) -> Tensor:
+    """Return a batch's logits for several classes; outputs that are distributions become their logarithms."""
+    are_distributions = (outputs >= 0).all() & ((outputs.sum(-1) - 1).abs() < _SUM_TOLERANCE).all()
+    return torch.where(are_distributions, to_logits(outputs), outputs)
 
 
 def to_logits(probabilities: Tensor) -> Tensor:

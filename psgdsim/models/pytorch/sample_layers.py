@@ -14,11 +14,11 @@ _LUMA: Final = (0.299, 0.587, 0.114)
 """The weights of red, green and blue in Pillow's greyscale."""
 
 
-class Layer(nn.Module):  # type: ignore[misc]
+class ConversionLayer(nn.Module):  # type: ignore[misc]
     """A module without parameters."""
 
 
-class ScaleColumns(Layer):
+class ScaleColumns(ConversionLayer):
     """Replaces missing values by the columns' means, and standardizes the columns if the run has."""
 
     def __init__(self, scale: ColumnScale, *, is_scaled: bool) -> None:
@@ -35,7 +35,7 @@ class ScaleColumns(Layer):
         return (filled - self.means) / self.spreads if self.is_scaled else filled
 
 
-class ScalePixels(Layer):
+class ScalePixels(ConversionLayer):
     """Divides images by `Dataset.pixel_unit`; with None, integers are bytes, and floats are from 0 to 1."""
 
     def __init__(self, unit: int | None) -> None:
@@ -48,7 +48,7 @@ class ScalePixels(Layer):
         return images.float() / (self.unit_of_floats if images.is_floating_point() else self.unit_of_integers)
 
 
-class ChannelsFirst(Layer):
+class ChannelsFirst(ConversionLayer):
     """Gives images PyTorch's layout, unless they have it; `shape` is `(channels, height, width)`."""
 
     def __init__(self, shape: tuple[int, int, int]) -> None:
@@ -66,7 +66,7 @@ class ChannelsFirst(Layer):
         return images.permute(0, 3, 1, 2).contiguous() if is_last else images
 
 
-class Resize(Layer):
+class ResizeImages(ConversionLayer):
     """Converts images with pixels from 0 to 1 to `(channels, height, width)`, as Pillow does."""
 
     def __init__(self, shape: tuple[int, int, int]) -> None:
@@ -84,7 +84,7 @@ class Resize(Layer):
         return nn.functional.interpolate(images, self.size, mode="bicubic", antialias=True).clamp(0, 1)
 
 
-class StandardizeChannels(Layer):
+class StandardizeChannels(ConversionLayer):
     """Subtracts a shift from each channel, and divides by a spread."""
 
     def __init__(self, shift: Any, spread: Any) -> None:
@@ -97,7 +97,7 @@ class StandardizeChannels(Layer):
         return (images - self.shift.to(images)) / self.spread.to(images)
 
 
-class NumberType(Layer):
+class NumberType(ConversionLayer):
     """Gives an array the number type that the run has given it."""
 
     def __init__(self, *, has_floats: bool) -> None:
@@ -109,7 +109,7 @@ class NumberType(Layer):
         return samples.float() if self.has_floats or samples.is_floating_point() else samples.long()
 
 
-class CastLike(Layer):
+class CastLike(ConversionLayer):
     """Moves inputs to a parameter's device, and gives floats its type."""
 
     def __init__(self, parameter: Tensor) -> None:
@@ -121,7 +121,7 @@ class CastLike(Layer):
         return inputs.to(self.like) if inputs.is_floating_point() else inputs.to(self.like.device)
 
 
-class InTargetUnits(Layer):
+class InTargetUnits(ConversionLayer):
     """Undoes `scale_target`."""
 
     def __init__(self, scale: ColumnScale) -> None:
@@ -133,17 +133,18 @@ class InTargetUnits(Layer):
         return self.mean + self.spread * outputs
 
 
-class AtLabels(Layer):
-    """Moves each logit to the index that is its label, as PyTorch has them."""
+class AtLabels(ConversionLayer):
+    """Moves each logit or probability to the index that is its label, as PyTorch has them."""
 
-    def __init__(self, labels: list[int]) -> None:
+    def __init__(self, labels: list[int], *, are_probabilities: bool) -> None:
         super().__init__()
         self.labels = torch.tensor(labels)
         self.num_outputs = max(labels) + 1
+        self.impossible = 0.0 if are_probabilities else float("-inf")
 
     def forward(self, logits: Tensor) -> Tensor:
         """Return the logits; a label that does not occur is impossible."""
         shape = list(logits.shape)
         shape[-1] = self.num_outputs
-        impossible = logits.new_full(shape, float("-inf"))
+        impossible = logits.new_full(shape, self.impossible)
         return impossible.index_copy(logits.dim() - 1, self.labels.to(logits.device), logits)

@@ -93,7 +93,7 @@ def _image_inputs(task: Task, data_keys: Mapping[str, Any]) -> user_samples.Imag
     if (shape := _image_shape(task)) is not None:
         steps.append(sample_layers.ChannelsFirst(shape))
         if resizes:
-            steps.append(sample_layers.Resize(shape))
+            steps.append(sample_layers.ResizeImages(shape))
         steps.append(sample_layers.StandardizeChannels(shift, spread))
     return user_samples.ImageInputs(torch.nn.Sequential(*steps))
 
@@ -113,8 +113,10 @@ def _output_layer(module: Any, task: Task) -> Any | None:
         return sample_layers.InTargetUnits(scale)
     if scale is not None:
         warn("export-differs", scaled_outputs_note(scale))
-    labels = shifted_labels(task)
-    return None if labels is None else sample_layers.AtLabels(labels)
+    if (labels := shifted_labels(task)) is None:
+        return None
+    prepared = task.model.setup.prepared
+    return sample_layers.AtLabels(labels, are_probabilities=prepared is not None and prepared.gives_probabilities)
 
 
 def shifted_labels(task: Task) -> list[int] | None:

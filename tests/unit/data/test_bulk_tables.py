@@ -14,7 +14,7 @@ from psgdsim.base.tables import body, cells, delimited
 from psgdsim.data import table
 from psgdsim.data.reading import cache as table_cache
 from psgdsim.data.tabular.reading import read_table
-from psgdsim.data.tabular.request import Request
+from psgdsim.data.tabular.request import TableRequest
 
 ROWS = [f"{i * 0.37:.4f},{'ab'[i % 2]} ,{i % 7:03},2024-01-{1 + i % 28:02},{i % 3}" for i in range(120)]
 CSV = "\n".join(["x,word,zip,day,y", *ROWS, ""])
@@ -181,7 +181,7 @@ def test_statistics_are_computed_once_per_table_and_rows(cache, tmp_path):
         return [matrix[rows].mean(0)]
 
     for leave_out, num_rows in [((), 50), ((), 51), (("x",), 50)] * 2:
-        found = read_table(Request(str(tmp_path / "t.csv"), None, None, None, None, leave_out, (), False, False))
+        found = read_table(TableRequest(str(tmp_path / "t.csv"), None, None, None, None, leave_out, (), False, False))
         [mean] = found.statistics(means, np.arange(num_rows))
         assert mean.tobytes() == found.matrix[:num_rows].mean(0).tobytes()
     assert len(calls) == 3

@@ -10,7 +10,7 @@ import pytest
 
 from psgdsim.base.errors import DatasetError
 from psgdsim.data.tabular.reading import read_table
-from psgdsim.data.tabular.request import Request
+from psgdsim.data.tabular.request import TableRequest
 
 
 def read(path, rows):
@@ -21,7 +21,7 @@ def read(path, rows):
         for row in rows:
             book.active.append(row)
         book.save(path)
-    return read_table(Request(str(path), None, None, None, None, (), (), False, False))
+    return read_table(TableRequest(str(path), None, None, None, None, (), (), False, False))
 
 
 def first_column(path, title, cells):
