@@ -30,6 +30,7 @@ from psgdsim.sim.values.handles import (
     Value,
     is_array,
     leaf_array,
+    original_of,
     replace_leaves,
     snapshot_leaf,
 )
@@ -124,7 +125,7 @@ class AsyncTorchBackend(EagerBackend):
 
 def wait_for_values(tree: PyTree) -> None:
     """Wait until the values in a pytree have been computed; raise the error of a failed computation."""
-    for leaf in jax.tree.leaves(tree):
+    for leaf in map(original_of, jax.tree.leaves(tree)):
         if type(leaf) is FutureValue:
             leaf.future.result()
 

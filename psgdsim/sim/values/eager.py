@@ -15,7 +15,17 @@ from psgdsim.base.arrays.trees import array_nbytes
 from psgdsim.base.lazy import jax
 from psgdsim.base.types import Array, PyTree
 from psgdsim.core.node import Kernel, call_on_host
-from psgdsim.sim.values.handles import Arguments, Leaf, TreeDef, Value, leaf_array, leaf_handle, to_numpy
+from psgdsim.sim.values.handles import (
+    Arguments,
+    Leaf,
+    SharedValue,
+    TreeDef,
+    Value,
+    leaf_array,
+    leaf_handle,
+    original_of,
+    to_numpy,
+)
 from psgdsim.sim.values.impure import call_impure
 from psgdsim.sim.values.tracing import trace_kernel
 
@@ -100,6 +110,7 @@ class KernelCallCache:
     def result(self, arguments: Arguments) -> PyTree:
         """Return the cached result of an identical call if still alive, otherwise run the kernel."""
         leaves, tree = jax.tree_util.tree_flatten(arguments)
+        leaves = list(map(original_of, leaves))
         key: Hashable = None
         objects: list[Leaf] = []
         if self.is_useful or self._num_missed < MAX_MISSES:
@@ -199,7 +210,7 @@ class _CachedCall:
         for leaf in leaves:
             if leaf is None:
                 return None
-        return self._tree.unflatten(leaves)
+        return self._tree.unflatten([SharedValue(leaf) if isinstance(leaf, Value) else leaf for leaf in leaves])
 
 
 def _leaf_weakref(leaf: Leaf) -> Callable[[], Leaf]:

@@ -109,6 +109,37 @@ class Computed(Value):
         super().__init__(array.shape, array.dtype)
 
 
+class SharedValue(Value):
+    """A handle for a result that an identical call has produced before.
+
+    A checkpoint, and a state that is sent, count a handle once however often it occurs. Each call therefore returns its
+    own handles, as it returns its own arrays in real mode; otherwise sizes would depend on what a backend has cached.
+    """
+
+    __slots__ = ("original",)
+
+    def __init__(self, original: Value) -> None:
+        self.original = original
+        self.shape = original.shape
+        self.dtype = original.dtype
+        self.code = original.code
+
+    @property
+    def is_ready(self) -> bool:
+        """Whether the tensor has been computed."""
+        return self.original.is_ready
+
+    @property
+    def array(self) -> Array:
+        """The tensor."""
+        return self.original.array
+
+
+def original_of(leaf: Leaf) -> Leaf:
+    """Return the handle of the call that computed a leaf, or any other leaf unchanged."""
+    return leaf.original if type(leaf) is SharedValue else leaf
+
+
 def leaf_handle(leaf: Leaf) -> Leaf:
     """Return the handle of an array, or any other leaf unchanged."""
     return Computed(leaf) if hasattr(leaf, "dtype") else leaf
@@ -178,7 +209,7 @@ class DigestCache:
 
     def digest(self, models: Sequence[Params]) -> str:
         """Return the sha256 of models (see `trees.digest`); the models must stay alive as long as this cache."""
-        key = tuple(map(id, jax.tree.leaves(list(models))))
+        key = tuple(id(original_of(leaf)) for leaf in jax.tree.leaves(list(models)))
         if key not in self._digests:
             self._digests[key] = trees.digest(to_numpy(list(models)))
         return self._digests[key]

@@ -75,6 +75,15 @@ def test_writing_reading_and_starting_take_their_times(tmp_path):
     assert parts["recovery from lost workers, and joins"] == pytest.approx(25)
 
 
+def test_equal_states_of_two_codecs_are_both_written(tmp_path):
+    saved = {"checkpoint": {"every": "2 steps", "write_rate": "24 B/s"}, "max_steps": 3, "faults": []}
+    strategy = {"kind": "local_sgd", "period": 4}
+    plain = run(tmp_path, strategy, "plain", **saved)
+    coded = run(tmp_path, strategy, "coded", codec={"kind": "ef21", "codec": {"kind": "identity"}}, **saved)
+    # The codecs of models and of gradients still have their initial states, of 6 parameters each.
+    assert coded.summary["time_s"] - plain.summary["time_s"] == pytest.approx(2)
+
+
 @pytest.mark.parametrize(("dtype", "per_parameter"), [("float32", 4 + 8), ("bfloat16", 2 + 4 + 8)])
 @pytest.mark.parametrize("shard", [None, {"stage": 3}], ids=["whole", "sharded"])
 def test_a_checkpoint_has_the_size_of_the_parameters_and_the_optimizer_in_memory(dtype, per_parameter, shard, tmp_path):

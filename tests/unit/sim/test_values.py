@@ -22,6 +22,7 @@ from psgdsim.scenario.experiment import build
 from psgdsim.sim.values import to_numpy, vectorized, wrap
 from psgdsim.sim.values.devices import DeviceMesh
 from psgdsim.sim.values.eager import PURGE_THRESHOLD, EagerBackend
+from psgdsim.sim.values.handles import original_of
 from psgdsim.sim.values.row_programs import RowPlan
 from psgdsim.sim.values.rows import StackedValue, select_row
 from psgdsim.sim.values.vectorized import MAX_PENDING, VectorizedBackend
@@ -54,9 +55,18 @@ def counted() -> tuple[Kernel, list[Any]]:
 def test_a_call_that_another_rank_has_made_is_not_made_again(counted: tuple[Kernel, list[Any]]) -> None:
     (kernel, calls), values, data = counted, EagerBackend(), frozen(1, 2)
     first, second = (values.call(kernel, (data, 3.0)) for _ in range(2))
-    assert first["twice"] is second["twice"]
+    assert first["twice"].array is second["twice"].array
     assert first["factor"] == second["factor"] == 3.0
     assert calls == [3.0]
+
+
+def test_each_call_has_its_own_handles_and_later_calls_are_still_shared(counted: tuple[Kernel, list[Any]]) -> None:
+    (kernel, calls), values, data = counted, EagerBackend(), frozen(1, 2)
+    first, second = (values.call(kernel, (data, 3.0))["twice"] for _ in range(2))
+    later = [values.call(kernel, (each, 5.0))["twice"] for each in (first, second)]
+    assert first is not second
+    assert to_numpy(later[1]).tolist() == [4, 8]
+    assert calls == [3.0, 5.0]
 
 
 def test_numbers_are_told_apart_by_type_and_sign(counted: tuple[Kernel, list[Any]]) -> None:
@@ -91,7 +101,7 @@ def test_calls_that_differ_in_their_template_are_shared_unless_it_is_read(*, rea
     payloads, likes = wrap([frozen(i) for i in range(5)]), wrap([frozen(10), frozen(20), frozen(1, 2)])
     first = [weakref.ref(values.call(kernel, (payload, likes[0]))) for payload in payloads]
     second = [values.call(kernel, (payload, likes[1])) for payload in payloads]
-    assert [ref() is each for ref, each in zip(first, second, strict=True)] == [not reads_template] * 5
+    assert [ref() is original_of(each) for ref, each in zip(first, second, strict=True)] == [not reads_template] * 5
     assert [to_numpy(each)[0] for each in second] == [i + 20 * reads_template for i in range(5)]
     assert values.call(kernel, (payloads[0], likes[2])).shape == (2,)
 
