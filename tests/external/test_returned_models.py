@@ -222,6 +222,8 @@ def test_probabilities_of_one_class_of_renumbered_labels_and_of_collated_batches
     batch = torch.tensor([[2.0, 0, -1], [0.5, 1, 0]]), torch.tensor([0, 2])
     for net in (nn.Identity(), nn.Softmax(1)):
         torch.testing.assert_close(make_pair_loss("class")(net, batch)["loss"], F.cross_entropy(*batch))
+    by_chance = torch.tensor([[0.3, 0.701]]), torch.tensor([0])  # logits that almost add up to 1
+    torch.testing.assert_close(make_pair_loss("class")(nn.Identity(), by_chance)["loss"], F.cross_entropy(*by_chance))
 
 
 def test_a_module_takes_a_few_rows_of_its_file_as_pandas_reads_them():

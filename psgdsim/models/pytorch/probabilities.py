@@ -13,6 +13,8 @@ _RESHAPES: Final = re.compile(r"((Unsafe)?View|Reshape(Alias)?|(Uns|S)queeze|Sel
 _SUM_TOLERANCE: Final = 0.02
 """A softmax in bfloat16 adds up to 1 only roughly."""
 
+_FLOAT32_SUM_ERROR: Final = 2e-6
+
 
 def are_probabilities(outputs: Tensor) -> bool:
     """Return whether outputs with a gradient are one probability for each sample, or a softmax over its classes."""
@@ -31,7 +33,9 @@ def are_probabilities(outputs: Tensor) -> bool:
 
 def logits_of(outputs: Tensor) -> Tensor:
     """Return a batch's logits for several classes; outputs that are distributions become their logarithms."""
-    are_distributions = (outputs >= 0).all() & ((outputs.sum(-1) - 1).abs() < _SUM_TOLERANCE).all()
+    # Only rounding is allowed for, because the logits of a small batch often add up to about 1 by chance.
+    tolerance = max(torch.finfo(outputs.dtype).eps, _FLOAT32_SUM_ERROR)
+    are_distributions = (outputs >= 0).all() & ((outputs.float().sum(-1) - 1).abs() < tolerance).all()
     return torch.where(are_distributions, to_logits(outputs), outputs)
 
 
