@@ -14,6 +14,7 @@ from psgdsim.base.arrays.layout import Layout
 from psgdsim.base.lazy import jax
 from psgdsim.base.output.diagnostics import with_code
 from psgdsim.base.types import Array, Key, Params
+from psgdsim.base.xla.jaxprs import ends_in_softmax
 
 _TRUE_IN_TRAINING: Final = "train training is_train is_training in_training train_mode training_mode enable_dropout"
 _FALSE_IN_TRAINING: Final = (
@@ -49,12 +50,23 @@ class ModuleDescription(NamedTuple):
 
 
 class CheckedModuleCall:
-    """The function that calls a module, with the array layout, and notes, warnings and refusals as in `Setup`."""
+    """The function that calls a module, with the array layout, and notes, warnings and refusals as in `Setup`.
+
+    Attributes:
+        has_softmax: whether the module ends in a softmax, in training (at True) and in evaluation (at False).
+    """
 
     def __init__(
-        self, call: Callable[..., Any], layout: Layout, notes: list[str], warnings: Iterable[str], refusals: list[str]
+        self,
+        call: Callable[..., Any],
+        layout: Layout,
+        notes: list[str],
+        warnings: Iterable[str],
+        refusals: list[str],
+        has_softmax: Mapping[bool, bool],
     ) -> None:
         self._call, self.layout = call, layout
+        self.has_softmax = has_softmax
         self.notes, self.warnings, self.refusals = tuple(notes), tuple(warnings), tuple(refusals)
 
     def __call__(self, *arguments: Any) -> Any:
@@ -109,12 +121,13 @@ def check_training_mode(
         return outputs
 
     traced, outputs = jax.make_jaxpr(step, return_shape=True)(params, state, inputs, key)
+    evaluation = jax.make_jaxpr(lambda inputs, params, state: call(params, state, inputs, None))(inputs, params, state)
     guessed = flag_values(survey.fields, key) | flag_values(survey.arguments, key)
     notes = [
         f"`{name}` is taken for a training flag: {value} in training, else {not value}"
         for name, value in guessed.items()
     ]
-    warnings = [*(() if guessed else _unknown_flag_warnings(survey)), *_eval_mode_warnings(call, params, state, inputs)]
+    warnings = [*(() if guessed else _unknown_flag_warnings(survey)), *_eval_mode_warnings(evaluation.jaxpr)]
     refusals: list[str] = []
     # A module that has a known flag may leave layers in eval mode on purpose, as in fine-tuning.
     mistakes = warnings if guessed else refusals
@@ -126,7 +139,11 @@ def check_training_mode(
             warnings.append(f"training never changes the state {arrays}; unless it is meant to be constant, {_ADVICE}")
     if any(map(_has_dropout, survey.layers)) and not _is_random(traced):
         mistakes.append(f"training never switches dropout on; {_ADVICE}")
-    return CheckedModuleCall(call, survey.layout, notes, with_code("training-flags", warnings), refusals), outputs
+    has_softmax = {True: ends_in_softmax(traced.jaxpr), False: ends_in_softmax(evaluation.jaxpr)}
+    checked = CheckedModuleCall(
+        call, survey.layout, notes, with_code("training-flags", warnings), refusals, has_softmax
+    )
+    return checked, outputs
 
 
 def _has_running_means(survey: ModuleDescription, state_names: Iterable[str]) -> bool:
@@ -145,12 +162,10 @@ def _unknown_flag_warnings(survey: ModuleDescription) -> Iterator[str]:
         yield f"training and evaluation both use {', '.join(suspects)}; if that is a training flag, call it `train`"
 
 
-def _eval_mode_warnings(call: Callable[..., Any], params: Params, state: Any, inputs: Array) -> Iterator[str]:
+def _eval_mode_warnings(traced: Any) -> Iterator[str]:
     """Warn if, in evaluation, the state depends on the samples or the outputs on random numbers."""
     from jax.interpreters.partial_eval import dce_jaxpr
 
-    trace = jax.make_jaxpr(lambda inputs, params, state: call(params, state, inputs, None))
-    traced = trace(inputs, params, state).jaxpr
     is_state = [number > 0 for number in range(len(traced.outvars))]
     if dce_jaxpr(traced, is_state)[1][0]:
         yield f"evaluation updates the state too, as batch normalisation does in training mode; {_ADVICE}"

@@ -51,7 +51,7 @@ def from_flax(make: Callable[[int], Any], predict: Predict = "class", state: Sta
 
     Args:
         make: `(num_outputs) -> module`.
-        predict: `class` or `token` for logits, with cross-entropy; `number` for half the squared error.
+        predict: `class` or `token` for logits or a softmax, with cross-entropy; `number` for half the squared error.
         state: as in `Model`.
     """
 
@@ -248,7 +248,11 @@ def _model(start: Callable[[Any, Any, int], _InitializedModule], predict: Predic
         return {"params": params, STATE_KEY: initial_state, "call": reviewed}
 
     def stateful_apply(params: Params, inputs: Array, key: Key) -> Any:
-        return params["call"](params["params"], params[STATE_KEY], inputs, key)
+        call = params["call"]
+        outputs, after = call(params["params"], params[STATE_KEY], inputs, key)
+        if predict != "number" and call.has_softmax[key is not None]:  # the loss and the metrics need logits
+            outputs = jnp.log(jnp.maximum(outputs, jnp.finfo(outputs.dtype).tiny))  # type: ignore[no-untyped-call]
+        return outputs, after
 
     def apply(params: Params, inputs: Array) -> Any:
         return stateful_apply(params, inputs, None)[0]

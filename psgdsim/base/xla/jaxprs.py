@@ -14,6 +14,9 @@ if TYPE_CHECKING:
 _JIT_NAMES: Final = ("jit", "pjit")
 """The names that versions of jax give to the call of a jitted function."""
 
+_CALL_NAMES: Final = (*_JIT_NAMES, "custom_jvp_call", "checkpoint", "remat2")
+_KEEP_VALUES: Final = ("convert_element_type", "reshape", "squeeze", "copy")
+
 
 def iter_equations(jaxpr: Any) -> Iterator[Any]:
     """Yield the operations of a traced function, descending into calls, loops and branches."""
@@ -73,6 +76,32 @@ def forwarded_arguments(jaxpr: Jaxpr) -> list[int | None]:
             if place is not None:
                 origins[var] = find(equation.invars[place])
     return [find(var) for var in jaxpr.outvars]
+
+
+def ends_in_softmax(jaxpr: Jaxpr) -> bool:
+    """Return whether the first result of a traced function is a quotient of exponentials, as a softmax is."""
+    jaxpr, last = _producer(jaxpr, jaxpr.outvars[0])
+    if last is None or last.primitive.name != "div":
+        return False
+    _, numerator = _producer(jaxpr, last.invars[0])
+    return numerator is not None and numerator.primitive.name == "exp"
+
+
+def _producer(jaxpr: Jaxpr, atom: Var | Literal) -> tuple[Jaxpr, JaxprEqn | None]:
+    """Return the operation that computes a value, looking into calls and past casts, and the function that has it."""
+    from jax.extend.core import jaxprs_in_params
+
+    for equation in reversed(jaxpr.eqns):
+        places = [place for place, var in enumerate(equation.outvars) if var is atom]
+        if not places:
+            continue
+        if equation.primitive.name in _KEEP_VALUES:
+            return _producer(jaxpr, equation.invars[0])
+        if equation.primitive.name in _CALL_NAMES:
+            inner = next(jaxprs_in_params(equation.params))
+            return _producer(inner, inner.outvars[places[0]])
+        return jaxpr, equation
+    return jaxpr, None
 
 
 def multiplications_by_arg(jaxpr: Any, sizes: list[int]) -> dict[int, int]:
