@@ -153,7 +153,8 @@ class FollowerNode(Node):
         """End the run, because the programs of the two models do different things."""
         error = ProgramError(
             f"timed_as: expected the same operations with both models; rank {self.rank} got to {large} with the large "
-            f"one and to {small} with the small one. With fragments, each model needs at least one array per fragment"
+            f"one and to {small} with the small one. With fragments, each model needs at least one array per fragment; "
+            "with power_sgd, each needs a matrix that is compressed"
         )
         self.fail(error)
         raise error
