@@ -14,7 +14,7 @@ from psgdsim.base.arrays.layout import Layout
 from psgdsim.base.lazy import jax
 from psgdsim.base.output.diagnostics import with_code
 from psgdsim.base.types import Array, Key, Params
-from psgdsim.base.xla.jaxprs import ends_in_softmax
+from psgdsim.base.xla.jaxprs import ends_in_probabilities
 
 _TRUE_IN_TRAINING: Final = "train training is_train is_training in_training train_mode training_mode enable_dropout"
 _FALSE_IN_TRAINING: Final = (
@@ -53,7 +53,8 @@ class CheckedModuleCall:
     """The function that calls a module, with the array layout, and notes, warnings and refusals as in `Setup`.
 
     Attributes:
-        has_softmax: whether the module ends in a softmax, in training (at True) and in evaluation (at False).
+        gives_probabilities: whether the module ends in a softmax or in sigmoids, in training (at True) and in
+            evaluation (at False).
     """
 
     def __init__(
@@ -63,10 +64,10 @@ class CheckedModuleCall:
         notes: list[str],
         warnings: Iterable[str],
         refusals: list[str],
-        has_softmax: Mapping[bool, bool],
+        gives_probabilities: Mapping[bool, bool],
     ) -> None:
         self._call, self.layout = call, layout
-        self.has_softmax = has_softmax
+        self.gives_probabilities = gives_probabilities
         self.notes, self.warnings, self.refusals = tuple(notes), tuple(warnings), tuple(refusals)
 
     def __call__(self, *arguments: Any) -> Any:
@@ -139,9 +140,9 @@ def check_training_mode(
             warnings.append(f"training never changes the state {arrays}; unless it is meant to be constant, {_ADVICE}")
     if any(map(_has_dropout, survey.layers)) and not _is_random(traced):
         mistakes.append(f"training never switches dropout on; {_ADVICE}")
-    has_softmax = {True: ends_in_softmax(traced.jaxpr), False: ends_in_softmax(evaluation.jaxpr)}
+    gives_probabilities = {True: ends_in_probabilities(traced.jaxpr), False: ends_in_probabilities(evaluation.jaxpr)}
     checked = CheckedModuleCall(
-        call, survey.layout, notes, with_code("training-flags", warnings), refusals, has_softmax
+        call, survey.layout, notes, with_code("training-flags", warnings), refusals, gives_probabilities
     )
     return checked, outputs
 

@@ -51,7 +51,8 @@ def from_flax(make: Callable[[int], Any], predict: Predict = "class", state: Sta
 
     Args:
         make: `(num_outputs) -> module`.
-        predict: `class` or `token` for logits or a softmax, with cross-entropy; `number` for half the squared error.
+        predict: `class` or `token` for an output per class, with cross-entropy: logits, a softmax, or sigmoids, which
+            are divided by their sum; `number` for half the squared error.
         state: as in `Model`.
     """
 
@@ -244,13 +245,16 @@ def _model(start: Callable[[Any, Any, int], _InitializedModule], predict: Predic
         got = outputs.shape[1:]
         expected = (*input_shape, num_outputs) if is_language else (num_outputs,)
         if got != expected:  # classes beyond the last output would have no loss
-            raise ScenarioError(f"model: expected outputs of shape {expected} for a sample of this data; got {got}")
+            advice = "" if predict == "number" else ": give the module one output for each class"
+            raise ScenarioError(
+                f"model: expected outputs of shape {expected} for a sample of this data; got {got}{advice}"
+            )
         return {"params": params, STATE_KEY: initial_state, "call": reviewed}
 
     def stateful_apply(params: Params, inputs: Array, key: Key) -> Any:
         call = params["call"]
         outputs, after = call(params["params"], params[STATE_KEY], inputs, key)
-        if predict != "number" and call.has_softmax[key is not None]:  # the loss and the metrics need logits
+        if predict != "number" and call.gives_probabilities[key is not None]:  # the loss and the metrics need logits
             outputs = jnp.log(jnp.maximum(outputs, jnp.finfo(outputs.dtype).tiny))  # type: ignore[no-untyped-call]
         return outputs, after
 

@@ -1,4 +1,4 @@
-"""A classifier of flax, equinox or haiku that ends in a softmax trains as it does with logits."""
+"""A classifier of flax, equinox or haiku may end in a softmax or in sigmoids."""
 
 from __future__ import annotations
 
@@ -67,6 +67,13 @@ def test_a_final_softmax_changes_no_loss(make, end, tiny, tmp_path):
     expected = psgdsim.run(tiny, model=make(lambda logits, _: logits), out=tmp_path / "logits")
     np.testing.assert_allclose(got.steps["loss"], expected.steps["loss"], rtol=1e-4)
     assert got.summary["final"] == pytest.approx(expected.summary["final"], rel=1e-4)
+
+
+def test_sigmoids_are_divided_by_their_sum():
+    plain, model = in_flax(lambda logits, _: logits), in_flax(lambda logits, _: jax.nn.sigmoid(logits))
+    logits, got = (each.apply(each.init(jax.random.key(0), (2,), 3), jnp.ones((1, 2))) for each in (plain, model))
+    sigmoids = jax.nn.sigmoid(logits)
+    np.testing.assert_allclose(model.loss(got, jnp.array([1])), -np.log(sigmoids[:, 1] / sigmoids.sum()), rtol=1e-5)
 
 
 @pytest.mark.parametrize(

@@ -206,6 +206,16 @@ def test_a_classifier_that_returns_probabilities_trains_as_with_logits(width, en
     assert np.mean(predicted == targets[NUM_TRAIN:]) == pytest.approx(run.summary["final"]["test_accuracy"])
 
 
+def test_sigmoids_of_several_classes_are_divided_by_their_sum():
+    frame = pd.DataFrame(VITALS)
+    run = train(from_torch(lambda: nn.Sequential(nn.Linear(2, 3), nn.Sigmoid())), frame, Y)
+    outputs = run.module()(frame[NUM_TRAIN:]).detach().numpy()
+    shares = outputs[np.arange(len(outputs)), Y[NUM_TRAIN:]] / outputs.sum(1)
+    assert run.summary["final"]["test_loss"] == pytest.approx(-np.log(shares).mean(), rel=1e-4)
+    with pytest.raises(ValueError, match="got sigmoids: remove them"):
+        make_pair_loss("class")(nn.Sigmoid(), (torch.ones(1, 3, requires_grad=True), torch.tensor([0])))
+
+
 def test_probabilities_of_one_class_of_renumbered_labels_and_of_collated_batches():
     class SecondClass(nn.Linear):
         def forward(self, rows):

@@ -78,11 +78,13 @@ def forwarded_arguments(jaxpr: Jaxpr) -> list[int | None]:
     return [find(var) for var in jaxpr.outvars]
 
 
-def ends_in_softmax(jaxpr: Jaxpr) -> bool:
-    """Return whether the first result of a traced function is a quotient of exponentials, as a softmax is."""
+def ends_in_probabilities(jaxpr: Jaxpr) -> bool:
+    """Return whether a traced function's first result is a sigmoid, or like a softmax a quotient of exponentials."""
     jaxpr, last = _producer(jaxpr, jaxpr.outvars[0])
-    if last is None or last.primitive.name != "div":
+    if last is None:
         return False
+    if last.primitive.name != "div":
+        return last.primitive.name == "logistic"
     _, numerator = _producer(jaxpr, last.invars[0])
     return numerator is not None and numerator.primitive.name == "exp"
 

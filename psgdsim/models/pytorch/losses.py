@@ -9,7 +9,7 @@ from psgdsim.base.errors import format_value
 from psgdsim.base.lazy import jax
 from psgdsim.base.types import Array
 from psgdsim.models import layers
-from psgdsim.models.pytorch.probabilities import logits_of
+from psgdsim.models.pytorch.probabilities import ends_in_sigmoid, logits_of
 from psgdsim.models.pytorch.tensors import Tensor, Tensors, torch
 
 IGNORE_INDEX: Final = -100
@@ -62,7 +62,12 @@ def make_pair_loss(predict: str) -> Callable[[Any, Any], Tensors]:
         are_logits = isinstance(outputs, torch.Tensor) and outputs.shape[:-1] == targets.shape and outputs.shape[-1] > 1
         if predict == "number" or not are_logits or targets.is_floating_point():
             raise ValueError(f"the outputs and targets do not fit predict={predict!r}; give loss=")
-        outputs = logits_of(outputs) if predict == "class" else outputs
+        if predict == "class":
+            if ends_in_sigmoid(outputs):  # an evaluation has no gradient, and so could not tell them from logits
+                raise ValueError(
+                    "expected logits or a softmax with collate_fn; got sigmoids: remove them, or give loss="
+                )
+            outputs = logits_of(outputs)
         is_correct = (outputs.argmax(-1) == targets)[targets != IGNORE_INDEX]
         return {"loss": _cross_entropy(outputs, targets), "accuracy": is_correct.float().mean()}
 

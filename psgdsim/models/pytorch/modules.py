@@ -55,8 +55,8 @@ def from_torch(
             unchanged.
         predict: as in `from_flax`; selects the loss if there is no `loss`. The module then receives a batch, images
             as `(samples, channels, height, width)` and integers as int64, and returns a tensor or an object with
-            `logits`. A classifier may end in a softmax, or with one output in a sigmoid. With a `loss`, `token` adds
-            the perplexity to the summary.
+            `logits`. A classifier may end in a softmax or in sigmoids; those of several classes are divided by their
+            sum. With a `loss`, `token` adds the perplexity to the summary.
         state: as in `Model`. A list of names, such as `["teacher.*"]`, is `shared`, and adds buffers and frozen
             parameters that change too rarely for psgdsim to detect.
         loss: `(module, batch) -> loss`, any PyTorch code. The batch is as from a `DataLoader`, on the module's
@@ -248,7 +248,7 @@ def _choose_loss(model: Model, network: TorchNetwork) -> Model:
         return model
     network.probability_modes = _probability_modes(network)
     if network.probability_modes and network.output_shape != (1,):
-        network.notes.append("it ends in a softmax, so its outputs are taken for probabilities")
+        network.notes.append("it ends in a softmax or in sigmoids, so its outputs are taken for probabilities")
     if network.output_shape == (1,) and problem.targets[0].size == 1 and problem.is_binary():
         output = "a probability" if network.probability_modes else "a logit"
         network.notes.append(f"its one output is taken for {output}, with the binary cross-entropy as the loss")

@@ -16,19 +16,27 @@ _SUM_TOLERANCE: Final = 0.02
 _FLOAT32_SUM_ERROR: Final = 2e-6
 
 
-def are_probabilities(outputs: Tensor) -> bool:
-    """Return whether outputs with a gradient are one probability for each sample, or a softmax over its classes."""
+def _last_step(outputs: Tensor) -> str:
+    """Return autograd's name of the step that computed the outputs; empty if they have no gradient."""
     step = outputs.grad_fn
     while step is not None and _RESHAPES.fullmatch(step.name()):
         step = step.next_functions[0][0]
-    if step is None:
-        return False
-    if outputs.shape[-1] == 1:
-        return bool(step.name().startswith(("SigmoidBackward", "SoftmaxBackward")))  # as in `softmax(x)[:, 1]`
+    return "" if step is None else str(step.name())
+
+
+def ends_in_sigmoid(outputs: Tensor) -> bool:
+    """Return whether outputs with a gradient come from a sigmoid."""
+    return _last_step(outputs).startswith("SigmoidBackward")
+
+
+def are_probabilities(outputs: Tensor) -> bool:
+    """Return whether outputs with a gradient come from a sigmoid, or from a softmax over each sample's classes."""
+    if not _last_step(outputs).startswith("SoftmaxBackward"):
+        return ends_in_sigmoid(outputs)
+    if outputs.shape[-1] == 1:  # as in `softmax(x)[:, 1]`
+        return True
     sums = outputs.detach().sum(-1)
-    return bool(
-        step.name().startswith("SoftmaxBackward") and torch.allclose(sums, torch.ones_like(sums), atol=_SUM_TOLERANCE)
-    )
+    return bool(torch.allclose(sums, torch.ones_like(sums), atol=_SUM_TOLERANCE))
 
 
 def logits_of(outputs: Tensor) -> Tensor:
@@ -40,7 +48,10 @@ def logits_of(outputs: Tensor) -> Tensor:
 
 
 def to_logits(probabilities: Tensor) -> Tensor:
-    """Undo a sigmoid or a softmax; like `BCELoss`, this keeps the logarithm of 0 finite."""
+    """Return logits for probabilities; like `BCELoss`, this keeps the logarithm of 0 finite.
+
+    The cross-entropy then divides the sigmoids of several classes by their sum.
+    """
     tiny = torch.finfo(probabilities.dtype).tiny
     logits = probabilities.clamp(min=tiny).log()
     if probabilities.shape[-1] == 1:
