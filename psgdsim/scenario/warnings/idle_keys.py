@@ -14,6 +14,7 @@ def idle_key_warnings(scenario: Scenario) -> Iterator[Diagnostic]:
     """Yield a warning for each such key; not an error, because one description of machines serves all methods."""
     strategy, hosts, has_servers = scenario.strategy, scenario.hosts, scenario.num_servers > 0
     yield from _ring_key_warnings(scenario)
+    yield from _proximal_warnings(scenario)
     if not has_servers:
         is_of_machines = bool(hosts.kinds)  # as in a calibration, which serves all strategies
         is_set = {
@@ -28,6 +29,14 @@ def idle_key_warnings(scenario: Scenario) -> Iterator[Diagnostic]:
         yield no_effect("hosts.loopback", "with one rank per host: set hosts.ranks_per_host")
     if hosts.kinds:
         yield from _host_kind_warnings(scenario)
+
+
+def _proximal_warnings(scenario: Scenario) -> Iterator[Diagnostic]:
+    """Warn of a proximal term in rounds of one step; not an error, because a sweep over the steps may begin at 1."""
+    keys = scenario.strategy.parameters
+    steps = keys.get("local_steps") or (keys.get("local_epochs") if keys.get("full_batch") else None)
+    if keys.get("proximal") and steps == 1:
+        yield no_effect("strategy.proximal", "with one local step, which begins at the server's model")
 
 
 def _host_kind_warnings(scenario: Scenario) -> Iterator[Diagnostic]:
