@@ -89,6 +89,12 @@ def test_optional_tests_form_rounds_in_their_order():
     assert schedule.rounds(reasons, seconds) == {"a": 0, "b": 1, "c": 1, "d": 2, "e": 3}
 
 
+def test_the_real_runs_lead_their_round_however_long_the_other_groups_are():
+    real, drawn, short, later = (0, "real", 500.0), (0, "drawn", 760.0), (0, "short", 1.0), (1, "real", 900.0)
+    ordered = sorted([later, short, drawn, real], key=lambda group: schedule.place(*group))
+    assert ordered == [real, drawn, short, later]
+
+
 def test_a_test_that_has_moved_keeps_its_record():
     name = "test_a_listed_name_must_match_a_test"
     here = f"tests/unit/test_gate.py::{name}"

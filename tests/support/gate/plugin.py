@@ -195,15 +195,14 @@ def _limit(config: pytest.Config, items: list[pytest.Item], durations: Durations
 def _group(items: list[pytest.Item], durations: Durations, rounds: Mapping[str, int]) -> None:
     """Give a round's tests of one file to one worker, which compiles their functions once.
 
-    The longest groups come first, so that all end together. The tests that start processes form one group in each
-    round, lest they crowd each other out.
+    The tests that start processes form one group in each round, lest they crowd each other out.
     """
     groups = {item: (rounds.get(item.nodeid, 0), _group_name(item)) for item in items}
     seconds: Counter[tuple[int, str]] = Counter()
     for item, (number, name) in groups.items():
         item.add_marker(pytest.mark.xdist_group(schedule.group_id(number, name)))
         seconds[number, name] += _seconds(item, durations)
-    items.sort(key=lambda item: (groups[item][0], -seconds[groups[item]]))
+    items.sort(key=lambda item: schedule.place(*groups[item], seconds[groups[item]]))
 
 
 def _group_name(item: pytest.Item) -> str:

@@ -33,6 +33,14 @@ def rounds(reasons: Mapping[str, str], seconds: Mapping[str, float]) -> dict[str
     return numbers
 
 
+def place(number: int, name: str, seconds: float) -> tuple[int, bool, float]:
+    """Return the key that puts the groups in order: round by round, and the longest first, so that all end together.
+
+    The real group leads its round. The first group goes to the only worker that takes real ones, which would else wait.
+    """
+    return number, name != REAL, -seconds
+
+
 def latest_start(deadline: float, seconds: float) -> float:
     """Return by when a test of some recorded duration must start [s since the epoch]."""
     return deadline - SLOWDOWN * seconds
