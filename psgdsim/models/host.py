@@ -51,6 +51,7 @@ class HostExecutor:
         device: the name of the device that computes.
         num_threads: the number of cores that one call uses.
         can_fork: whether a forked copy of this process gives the same results.
+        evaluation_rows: the most samples whose outputs one call computes.
         start_process: set if this process cannot fork, but other processes can build the model: `(number, files) ->
             process`.
         elsewhere: set by a driver, to run the calls elsewhere, such as in other processes.
@@ -60,6 +61,7 @@ class HostExecutor:
     device: str = "cpu"
     num_threads: int = 1
     can_fork: bool = False
+    evaluation_rows: int = 1
     start_process: StartProcess | None = None
     elsewhere: HostCallDispatcher | None = None
 

@@ -252,3 +252,24 @@ def test_a_real_rank_whose_pytorch_has_the_gpu_needs_no_cuda_in_jax(monkeypatch)
     assert _describe_device(SimpleNamespace(device="cuda (stand-in)"), is_alone=True).device == "cuda (stand-in)"
     with pytest.raises(PsgdsimError, match="jax cannot use cuda:0"):
         _describe_device(None, is_alone=True)
+
+
+@pytest.mark.parametrize(("frozen_width", "most_rows"), [(1, 500), (2000, 64)])
+def test_a_module_is_evaluated_in_batches_that_suit_its_size(frozen_width, most_rows, tiny, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv(PROCESSES_VARIABLE, "1")
+    sizes = set()
+
+    def make_module():
+        backbone = nn.Linear(512, frozen_width).requires_grad_(False)
+        backbone.register_forward_pre_hook(lambda _, inputs: sizes.add(len(inputs[0])))
+        return nn.Sequential(backbone, nn.Linear(frozen_width, 2))
+
+    inputs = np.random.default_rng(0).normal(size=(1064, 512)).astype("float32")
+    labels = (inputs[:, 0] > 0).astype(int)
+    train, test = (inputs[:64], labels[:64]), (inputs[64:], labels[64:])
+    bare = {key: value for key, value in tiny.items() if key not in ("model", "data")} | {"max_steps": 1}
+    run = psgdsim.run(bare, model=models.from_torch(make_module), data=(train, test), quiet=True)
+    assert max(sizes) == most_rows
+    loss = nn.functional.cross_entropy(run.module()(torch.tensor(test[0])), torch.tensor(test[1]))
+    assert run.summary["final"]["test_loss"] == pytest.approx(loss.item(), rel=1e-5)

@@ -14,7 +14,6 @@ from psgdsim.base.types import Array, Key, Params
 from psgdsim.base.xla import plugins
 from psgdsim.models.base import split_state, torch_seed
 from psgdsim.models.host import HostCall, HostExecutor, read_only
-from psgdsim.models.pytorch.calls import EVAL_ROWS_PER_CALL
 from psgdsim.models.pytorch.network import TorchNetwork
 from psgdsim.models.pytorch.tensors import torch
 
@@ -135,10 +134,10 @@ def _call_with_copies(host: HostExecutor, function: str, shapes: Arrays, inputs:
 
 
 def _dispatch_call(host: HostExecutor, whole: HostCall) -> None:
-    is_evaluation = whole.function in ("outputs", "token scores")
-    host.run(
-        [part for call in _split_by_rank(whole) for part in (_split_by_samples(call) if is_evaluation else [call])]
-    )
+    calls = list(_split_by_rank(whole))
+    if whole.function in ("outputs", "token scores"):
+        calls = [part for call in calls for part in _split_by_samples(call, host.evaluation_rows)]
+    host.run(calls)
 
 
 def _split_by_rank(call: HostCall) -> Iterator[HostCall]:
@@ -153,11 +152,11 @@ def _split_by_rank(call: HostCall) -> Iterator[HostCall]:
         yield from _split_by_rank(HostCall(call.function, inputs, outputs))
 
 
-def _split_by_samples(call: HostCall) -> Iterator[HostCall]:
+def _split_by_samples(call: HostCall, max_rows: int) -> Iterator[HostCall]:
     """Split an evaluation into calls of nearly equal numbers of samples."""
     batch = {name: call.inputs[name] for name in call.inputs.keys() & {".inputs", ".targets"}}
     num = len(batch[".inputs"])
-    for part in np.array_split(np.arange(num), math.ceil(num / EVAL_ROWS_PER_CALL)):
+    for part in np.array_split(np.arange(num), math.ceil(num / max_rows)):
         rows = slice(part[0], part[-1] + 1)
         inputs, outputs = ({name: array[rows] for name, array in group.items()} for group in (batch, call.outputs))
         yield HostCall(call.function, call.inputs | inputs, outputs)

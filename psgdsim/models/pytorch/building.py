@@ -174,7 +174,8 @@ def _make_executor(network: TorchNetwork) -> HostExecutor:
     # Where there is an accelerator, autograd starts threads, and refuses to work in a fork.
     can_fork = is_repeatable and IS_LINUX and is_on_cpu and devices.usable_accelerator() is None
     execute = functools.partial(calls.execute_call, network)
-    return HostExecutor(execute, devices.device_name(network.device), devices.num_threads(), can_fork)
+    device = devices.device_name(network.device)
+    return HostExecutor(execute, device, devices.num_threads(), can_fork, calls.evaluation_rows(network))
 
 
 def _stands_in_for_accelerator(network: TorchNetwork) -> bool:

@@ -7,6 +7,7 @@ name does.
 from __future__ import annotations
 
 import functools
+import math
 from collections.abc import Callable
 from typing import Any, Final
 
@@ -23,8 +24,21 @@ from psgdsim.models.pytorch.tensors import Tensors, tensor_view, to_input_tensor
 EVAL_ROWS_PER_CALL: Final = 64
 """The approximate number of samples per evaluation call, which bounds the activation memory."""
 
+EVAL_ACTIVATIONS: Final = 2**23
+"""A small module gets more samples, up to about this many activations, since each call has a millisecond's overhead."""
+
 SPLIT_SCORES: Final = "split scores"
 """The function that calls the user's `evaluate`."""
+
+
+def evaluation_rows(network: TorchNetwork) -> int:
+    """Return the most samples whose outputs one call computes."""
+    if network.problem.reader is not None:  # only the user's code knows the size of such a sample
+        return EVAL_ROWS_PER_CALL
+    positions = max(1, math.prod(network.problem.inputs.shape[1:]), math.prod(network.output_shape))
+    num_parameters = sum(parameter.numel() for parameter in network.parameters.values())  # frozen ones too
+    width = max(1, math.isqrt(num_parameters))  # roughly the widest layer
+    return max(EVAL_ROWS_PER_CALL, EVAL_ACTIVATIONS // (positions * width))
 
 
 def execute_call(network: TorchNetwork, call: HostCall) -> None:
