@@ -95,6 +95,19 @@ def test_the_real_runs_lead_their_round_however_long_the_other_groups_are():
     assert ordered == [real, drawn, short, later]
 
 
+@pytest.mark.parametrize(
+    ("groups", "takes_real", "is_spare", "expected"),
+    [
+        (["real", "unit.a"], True, False, "real"),
+        (["real", "unit.a"], False, True, "unit.a"),
+        (["1.real", "1.unit.a"], False, False, "1.unit.a"),
+        (["1.real", "1.unit.a"], False, True, None),
+    ],
+)
+def test_one_worker_takes_real_runs_and_a_spare_one_only_required_tests(groups, takes_real, is_spare, expected):
+    assert schedule.next_group(groups, takes_real=takes_real, is_spare=is_spare) == expected
+
+
 def test_a_test_that_has_moved_keeps_its_record():
     name = "test_a_listed_name_must_match_a_test"
     here = f"tests/unit/test_gate.py::{name}"

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import os
 import time
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 from xdist.scheduler import LoadGroupScheduling
@@ -55,6 +56,15 @@ def _is_optional(group: str) -> bool:
     return group.partition(".")[0].isdecimal()
 
 
+def next_group(groups: Iterable[str], *, takes_real: bool, is_spare: bool) -> str | None:
+    """Return the first group that a worker may take; None if it is to end.
+
+    A spare worker has no core of its own. With optional tests, it would only delay the required real runs.
+    """
+    allowed = (group for group in groups if takes_real or group.rpartition(".")[2] != REAL)
+    return next((group for group in allowed if not (is_spare and _is_optional(group))), None)
+
+
 class GateScheduling(LoadGroupScheduling):
     """Hands out the groups in their order, but the real groups of all rounds to one worker, which keeps them apart.
 
@@ -65,9 +75,10 @@ class GateScheduling(LoadGroupScheduling):
         if time.time() > self.config.getoption("gate_deadline"):
             for group in list(filter(_is_optional, self.workqueue)):
                 del self.workqueue[group]
-        takes_real = node is next(each for each in self.nodes if not each.shutting_down)
-        allowed = (group for group in self.workqueue if takes_real or group.rpartition(".")[2] != REAL)
-        if (group := next(allowed, None)) is None:
+        active = [each for each in self.nodes if not each.shutting_down]
+        takes_real = node is active[0]
+        is_spare = not takes_real and len(active) > len(os.sched_getaffinity(0))
+        if (group := next_group(self.workqueue, takes_real=takes_real, is_spare=is_spare)) is None:
             node.shutdown()
             return
         self.workqueue.move_to_end(group, last=False)
