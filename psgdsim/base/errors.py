@@ -52,6 +52,16 @@ class ScenarioError(PsgdsimError):
     exit_code = 2
 
 
+class OneOutputError(ScenarioError):
+    """A user's module has one output where the data has several classes, which may thus be numbers to predict."""
+
+    def __str__(self) -> str:
+        return (
+            f"model: it has one output, but the data's labels need {self.args[0]:,}; give the module an output for "
+            "each class, or write `data.predict: number` for a regression"
+        )
+
+
 class ResumeMismatchError(ScenarioError):
     """The replay of a resumed simulation does not make the calls that led to the checkpoint."""
 

@@ -14,7 +14,7 @@ from psgdsim.data.labels import number_classes
 from psgdsim.data.source import DataProvenance
 from psgdsim.data.splits import fixed_permutation
 from psgdsim.data.streams import some_rows
-from psgdsim.data.targets import are_whole, as_numbers_to_predict, known_rows, without_one_hot
+from psgdsim.data.targets import are_quantities, are_whole, as_numbers_to_predict, known_rows, without_one_hot
 
 MAX_OUTPUTS: Final = 2**20
 """Larger labels are codes, and no indices of a module's outputs."""
@@ -41,6 +41,8 @@ def load_passed(
     all_labels = np.concatenate(labels)
     rows = known_rows(all_labels, source)
     kind = {"class": "classes", "number": "numbers", None: demand.targets}[predict]
+    if kind == "classes" and predict is None and all_labels.ndim == 1 and are_quantities(all_labels[rows]):
+        kind = "numbers"  # as in a table
     targets, num_outputs = _targets(all_labels[rows], kind, source)
     source.are_classes_guessed &= predict is None
     if targets.dtype.kind != "f":
@@ -91,7 +93,7 @@ def _targets(labels: np.ndarray, kind: str | None, source: DataProvenance) -> tu
             "own, or predict='number'"
         )
     if labels.ndim > 1 or not (are_words or are_whole(labels)):
-        return as_numbers_to_predict(labels, source)  # the model's error says what to write
+        return as_numbers_to_predict(labels, source)  # the model follows, or says what to write
     source.are_classes_guessed = not are_words
     if are_words or labels.min() < 0 or labels.max() >= MAX_OUTPUTS:
         source.classes, numbers = number_classes(labels, source)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Final
 
 from psgdsim.base.errors import DatasetError, format_list, format_value
@@ -10,6 +10,9 @@ from psgdsim.base.lazy import np
 from psgdsim.data.base import Dataset
 from psgdsim.data.report import class_counts
 from psgdsim.data.source import DataProvenance
+
+MAX_CLASSES: Final = 100
+"""Whole numbers with more different values than this are numbers, unless a scenario says otherwise."""
 
 MAX_UNSEEN_SHARE: Final = 0.1
 """The share of test samples that may have classes which training lacks, as a few rare classes give."""
@@ -24,6 +27,19 @@ _FEW_CLASSES: Final = 20
 def are_whole(numbers: np.ndarray) -> bool:
     """Whether all numbers are whole."""
     return numbers.dtype.kind != "f" or not np.any(numbers % 1)
+
+
+def are_quantities(labels: np.ndarray) -> bool:
+    """Whether labels are floats with too many values for classes, which do not count a classifier's outputs."""
+    if labels.dtype.kind != "f":
+        return False
+    values = np.unique(labels).tolist()
+    return len(values) > MAX_CLASSES and not _are_counted(values)
+
+
+def _are_counted(values: Sequence[float]) -> bool:
+    """Whether sorted whole numbers count from 0 or 1, with few gaps."""
+    return values[0] in (0, 1) and values[-1] - values[0] < 1.1 * len(values)
 
 
 def known_rows(labels: np.ndarray, source: DataProvenance) -> np.ndarray:
@@ -95,10 +111,9 @@ def _maybe_numbers(sizes: dict[str, int], *, has_own_loss: bool) -> Iterator[str
                 f"are, or `data.predict: class` for 0 to {len(values) - 1}"
             )
         return
-    are_counted = values[0] in (0, 1) and values[-1] - values[0] < 1.1 * len(values)
     num_rare = sum(size < _MIN_SAMPLES for size in sizes.values())
-    if len(values) > _FEW_CLASSES and (not are_counted or 4 * num_rare > len(values)):
+    if len(values) > _FEW_CLASSES and (not _are_counted(values) or 4 * num_rare > len(values)):
         yield (
             f"{start}, which look like quantities, but the model classifies: choose a model for numbers, such as "
-            "`loss: squared_error` or predict='number', or write `data.predict: class`"
+            "`loss: squared_error` or a module with predict='number', or write `data.predict: class`"
         )

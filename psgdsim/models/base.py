@@ -398,6 +398,7 @@ class Setup:
         warnings: the signs that psgdsim has missed a training flag, one line each.
         refusals: the reasons why a new run must not train the model; a stored run's model can still be exported.
         as_classifier: `(num_tokens) -> model`, replaces a language model for texts with one class each.
+        as_regressor: `() -> model`, replaces a user's module without `predict` for data with numbers to predict.
         has_masks: as in `Dataset`.
         batch_weight: `(ids) -> factor` on a training batch's gradient, by which blocks of unequal sizes count.
         personal: the local parameters with which each client begins, by rank, if they differ from the model's.
@@ -414,6 +415,7 @@ class Setup:
     warnings: tuple[str, ...] = ()
     refusals: tuple[str, ...] = ()
     as_classifier: Callable[[int], Model] | None = None
+    as_regressor: Callable[[], Model] | None = None
     personal: PersonalParams = field(default_factory=dict, compare=False)
     rescores_state: bool = False
     has_masks: bool = False
@@ -548,7 +550,7 @@ class Model:
             trained, total = prepared.num_trained, prepared.num_trained + prepared.num_frozen
             lines.append(f"model: {trained:,} of {total:,} parameters are trained ({100 * trained / total:.3g} %)")
         if self.setup.rescores_state:
-            lines.append("model: scores use running means that are recomputed; `state: shared` keeps those of training")
+            lines.append("model: scores use BatchNorm statistics that are recomputed; `state: shared` keeps training's")
         return lines
 
     def train_loss(

@@ -8,16 +8,17 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Any, Final, Literal
 
 from psgdsim.base.arrays import trees
 from psgdsim.base.arrays.layout import LAST_AXIS, Layout
-from psgdsim.base.errors import ScenarioError, name_hint
+from psgdsim.base.errors import OneOutputError, ScenarioError, name_hint
 from psgdsim.base.lazy import jax, jnp
 from psgdsim.base.types import Array, Key, Params
 from psgdsim.base.user_code.origins import remembers_call
 from psgdsim.models import layers
-from psgdsim.models.base import STATE_KEY, Facts, Model, StateMode
+from psgdsim.models.base import STATE_KEY, Facts, Model, Setup, StateMode
 from psgdsim.models.flags import (
     TRAINING_FLAGS,
     ModuleDescription,
@@ -41,7 +42,7 @@ _InitializedModule = tuple[Params, Any, Callable[..., tuple[Any, Any]], ModuleDe
 
 
 @remembers_call
-def from_flax(make: Callable[[int], Any], predict: Predict = "class", state: StateMode = "auto") -> Model:
+def from_flax(make: Callable[[int], Any], predict: Predict | None = None, state: StateMode = "auto") -> Model:
     """Wrap a `flax.linen` module as a model.
 
     If the module's `__call__` takes a training flag, such as `train`, `is_training` or `deterministic`, that argument
@@ -52,7 +53,8 @@ def from_flax(make: Callable[[int], Any], predict: Predict = "class", state: Sta
     Args:
         make: `(num_outputs) -> module`.
         predict: `class` or `token` for an output per class, with cross-entropy: logits, a softmax, or sigmoids, which
-            are divided by their sum; `number` for half the squared error.
+            are divided by their sum; `number` for half the squared error. None for `number` if the targets are numbers,
+            or if the module has one output for more than two whole numbers; otherwise `class`.
         state: as in `Model`.
     """
 
@@ -80,7 +82,7 @@ def from_flax(make: Callable[[int], Any], predict: Predict = "class", state: Sta
 
 
 @remembers_call
-def from_nnx(make: Callable[..., Any], predict: Predict = "class", state: StateMode = "auto") -> Model:
+def from_nnx(make: Callable[..., Any], predict: Predict | None = None, state: StateMode = "auto") -> Model:
     """Wrap a `flax.nnx` module as a model; psgdsim calls `train()` or `eval()` and reseeds the RNG streams.
 
     Training flags are set as in `from_flax`, and also among the attributes of submodules. A module without
@@ -119,7 +121,7 @@ def from_nnx(make: Callable[..., Any], predict: Predict = "class", state: StateM
 
 
 @remembers_call
-def from_equinox(make: Callable[..., Any], predict: Predict = "class", state: StateMode = "auto") -> Model:
+def from_equinox(make: Callable[..., Any], predict: Predict | None = None, state: StateMode = "auto") -> Model:
     """Wrap an equinox module as a model.
 
     The module is mapped over the axis `batch`. Each call receives one sample, then the state, if any, and `key` if
@@ -161,7 +163,7 @@ def from_equinox(make: Callable[..., Any], predict: Predict = "class", state: St
 
 
 @remembers_call
-def from_haiku(forward: Callable[..., Any], predict: Predict = "class", state: StateMode = "auto") -> Model:
+def from_haiku(forward: Callable[..., Any], predict: Predict | None = None, state: StateMode = "auto") -> Model:
     """Wrap a function that uses haiku modules as a model.
 
     Args:
@@ -234,8 +236,8 @@ def loss_and_accuracy(predict: Predict) -> Any:
     return _LOSSES[predict]
 
 
-def _model(start: Callable[[Any, Any, int], _InitializedModule], predict: Predict, state: StateMode) -> Model:
-    loss, is_correct = loss_and_accuracy(predict)
+def _model(start: Callable[[Any, Any, int], _InitializedModule], predict: Predict | None, state: StateMode) -> Model:
+    loss, is_correct = loss_and_accuracy("class" if predict is None else predict)
     is_language = predict == "token"
 
     def init(key: Key, input_shape: tuple[int, ...], num_outputs: int) -> Params:
@@ -244,6 +246,8 @@ def _model(start: Callable[[Any, Any, int], _InitializedModule], predict: Predic
         reviewed, outputs = check_training_mode(call, survey, params, initial_state, inputs, key)
         got = outputs.shape[1:]
         expected = (*input_shape, num_outputs) if is_language else (num_outputs,)
+        if got == (1,) != expected and predict is None and not reviewed.gives_probabilities[False]:
+            raise OneOutputError(num_outputs)
         if got != expected:  # classes beyond the last output would have no loss
             advice = "" if predict == "number" else ": give the module one output for each class"
             raise ScenarioError(
@@ -262,4 +266,5 @@ def _model(start: Callable[[Any, Any, int], _InitializedModule], predict: Predic
         return stateful_apply(params, inputs, None)[0]
 
     facts = Facts(is_language=is_language, takes_arrays=True)
-    return Model(init, apply, loss, is_correct, stateful_apply=stateful_apply, state=state, facts=facts)
+    setup = Setup(as_regressor=partial(_model, start, "number", state) if predict is None else None)
+    return Model(init, apply, loss, is_correct, stateful_apply=stateful_apply, state=state, facts=facts, setup=setup)

@@ -31,7 +31,6 @@ from psgdsim.core.trace import LONG_RUN_EVENTS, LONG_RUN_STEPS, MAX_EVENTS, Outc
 from psgdsim.data.report import summary_lines as data_lines
 from psgdsim.data.sites.agreement import SiteAgreement
 from psgdsim.data.sites.report import site_lines
-from psgdsim.scenario.building.array_forms import build_model_for_data
 from psgdsim.scenario.building.batches import check_batches
 from psgdsim.scenario.building.block_weights import with_block_weights
 from psgdsim.scenario.building.codecs import check_codecs
@@ -43,6 +42,7 @@ from psgdsim.scenario.building.custom_training import (
     check_own_code,
     custom_training_lines,
 )
+from psgdsim.scenario.building.data_forms import build_model_for_data
 from psgdsim.scenario.building.device_memory import DeviceMemory, worker_memory
 from psgdsim.scenario.building.flops import BatchTimeReason, resolve_flops_by_size
 from psgdsim.scenario.building.initial_metadata import task_metadata

@@ -269,8 +269,6 @@ def test_one_logit_is_a_binary_classifier(dtype, run):
     assert final["test_loss"] == pytest.approx(functional.binary_cross_entropy_with_logits(logits, labels).item())
     assert final["test_accuracy"] == pytest.approx(((logits > 0) == labels).float().mean().item())
     assert final["auc"] == pytest.approx(pytest.importorskip("sklearn.metrics").roc_auc_score(labels, logits))
-    with pytest.raises(ScenarioError, match="the targets are floats: expected loss=, or predict='number'"):
-        run(model, data.from_torch(TensorDataset(INPUTS, INPUTS[:, 0])))
 
 
 def test_numpy_images_keep_their_axes_unless_the_module_needs_others(run):

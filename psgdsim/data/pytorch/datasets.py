@@ -82,7 +82,8 @@ def from_torch(
 
     def load(seed: int, *, demand: DataDemand | None = None) -> Dataset:
         samples = TorchSamples(train, test, test_share, seed, "pairs", demand)
-        dataset = as_lazy_dataset(samples, num_outputs)
+        has_numbers = demand is not None and demand.targets == "numbers" and num_outputs is None
+        dataset = as_lazy_dataset(samples, num_outputs, has_numbers=has_numbers)
         if targets is not None:
             groups, test_groups = samples.labels(targets)
             is_known = groups.dtype.kind == "i" and (test_groups >= 0).all()

@@ -24,9 +24,13 @@ NUM_PROBED: Final = 16
 _CUSTOM_LOSS_ADVICE: Final = "; other samples need a PyTorch model with loss="
 
 
-def as_lazy_dataset(samples: TorchSamples, num_outputs: int | None) -> Dataset:
-    """Return samples that are pairs as a data set whose arrays are read on demand."""
-    pairs, train, test = _PairReader(samples, num_outputs), samples.train.indices, samples.test.indices
+def as_lazy_dataset(samples: TorchSamples, num_outputs: int | None, *, has_numbers: bool) -> Dataset:
+    """Return samples that are pairs as a data set whose arrays are read on demand.
+
+    Targets that are integers are classes, unless `has_numbers`.
+    """
+    pairs = _PairReader(samples, num_outputs, has_numbers=has_numbers)
+    train, test = samples.train.indices, samples.test.indices
     samples.source.target = "the second item of a sample"
     if pairs.is_scaled:
         samples.source.guesses.append("uint8 images are scaled to [0, 1]; a model with loss= gets them as they are")
@@ -49,7 +53,7 @@ class _PairReader:
         shape: the shape of one input.
     """
 
-    def __init__(self, samples: TorchSamples, num_outputs: int | None) -> None:
+    def __init__(self, samples: TorchSamples, num_outputs: int | None, *, has_numbers: bool) -> None:
         self._samples = samples
         [(first, target)] = samples.map_seeded([0], _require_pair)
         with as_dataset_error(samples.name(0)):
@@ -58,7 +62,7 @@ class _PairReader:
         self.is_scaled = example.dtype == np.uint8 and example.ndim in (2, 3)
         self._dtype = np.float32 if example.dtype.kind == "f" else np.int32
         self.shape = self._convert_inputs([0], [example]).shape[1:]
-        is_class = self._first_target.dtype.kind != "f"
+        is_class = self._first_target.dtype.kind != "f" and not has_numbers
         width = () if is_class and self._first_target.shape == (1,) else self._first_target.shape
         self._target_cache: np.ndarray = np.zeros((len(samples), *width), np.int32 if is_class else np.float32)
         self._is_cached, self._num_classes = np.zeros(len(samples), bool), num_outputs if is_class else None
@@ -125,7 +129,7 @@ class _PairReader:
             invalid := np.argwhere((classes < 0) | (classes >= self._num_classes))
         ):
             got = classes[tuple(invalid[0])]
-            advice = "; a PyTorch model with loss= takes any targets" if got < 0 else "; give num_outputs"
+            advice = "; give the model predict='number', or in PyTorch a loss=" if got < 0 else "; give num_outputs"
             where = self._samples.name(int(indices[invalid[0][0]]))
             raise DatasetError(f"data: {where}: expected classes from 0 to {self._num_classes - 1}; got {got}{advice}")
 

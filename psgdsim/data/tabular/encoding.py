@@ -30,7 +30,8 @@ from psgdsim.data.tabular.request import TableRequest
 from psgdsim.data.tabular.review import review_columns
 from psgdsim.data.tabular.samples import SortBy, choose_samples
 from psgdsim.data.tabular.store import ColumnEncoder
-from psgdsim.data.tabular.summary import MAX_CLASSES, ColumnSummary, TableForm, TableSummary
+from psgdsim.data.tabular.summary import ColumnSummary, TableForm, TableSummary
+from psgdsim.data.targets import MAX_CLASSES
 
 RowReader = Callable[["np.ndarray"], "np.ndarray"]
 """Maps rows of the matrix to the model's inputs."""

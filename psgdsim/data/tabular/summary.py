@@ -25,9 +25,7 @@ from psgdsim.data.summaries import (
 from psgdsim.data.tabular.moments import NO_VALUES, ColumnMoments
 from psgdsim.data.tabular.store import ColumnKind
 from psgdsim.data.tabular.units import check_units
-
-MAX_CLASSES: Final = 100
-"""Whole numbers with more different values than this are numbers, unless a scenario says otherwise."""
+from psgdsim.data.targets import MAX_CLASSES
 
 _TRUTH_VALUES: Final = ("False", "True")
 _PLURALS: Final = {"number": "numbers", "date": "dates", "text": "words"}

@@ -155,13 +155,20 @@ def _check_outputs(model: Model, network: TorchNetwork) -> None:
     expected = (*(problem.targets.shape[1:] if model.facts.is_language else ()), width)
     is_padded = model.facts.is_language and got[:-1] == expected[:-1] and got[-1] > width  # as vocabularies often are
     if got != expected and not is_padded:
-        classes = f" with the classes {format_list(problem.class_names)}" if problem.class_names else ""
-        way_out = "predict='number' or loss=" if classes and got == (1,) else "loss="
         raise ValueError(
-            f"expected outputs of shape {expected} for a sample of this data{classes}; got {got}; or give {way_out}"
+            f"expected outputs of shape {expected} for a sample of this data{_describe_classes(problem)}; got {got}. "
+            "Change the module's last layer, or give from_torch a loss="
         )
     jax.eval_shape(model.loss, abstract_array((len(problem.targets), *got)), problem.targets)  # refuses other targets
     network.loss_fn = losses.TORCH_MEAN_LOSSES.get(model.loss)
+
+
+def _describe_classes(problem: ModelContext) -> str:
+    names = list(problem.class_names)
+    if not names:
+        return ""
+    are_indices = names == list(map(str, range(len(names))))  # of which some may not occur
+    return f", whose largest label is {names[-1]}" if are_indices else f" with the classes {format_list(names)}"
 
 
 def _make_executor(network: TorchNetwork) -> HostExecutor:

@@ -61,7 +61,9 @@ def make_pair_loss(predict: str) -> Callable[[Any, Any], Tensors]:
             return {"loss": _half_squared_error(outputs.reshape(len(targets), -1), targets)}
         are_logits = isinstance(outputs, torch.Tensor) and outputs.shape[:-1] == targets.shape and outputs.shape[-1] > 1
         if predict == "number" or not are_logits or targets.is_floating_point():
-            raise ValueError(f"the outputs and targets do not fit predict={predict!r}; give loss=")
+            raise ValueError(
+                f"the outputs and targets do not fit predict={predict!r}; give from_torch another predict=, or a loss="
+            )
         if predict == "class":
             if ends_in_sigmoid(outputs):  # an evaluation has no gradient, and so could not tell them from logits
                 raise ValueError(

@@ -5,9 +5,11 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 from types import FunctionType
 from typing import Any, cast
 
+from psgdsim.base.errors import OneOutputError
 from psgdsim.base.user_code.functions import closure_values
 from psgdsim.base.user_code.origins import remembers_call
 from psgdsim.base.user_code.signatures import accepts_num_args, num_required_args
@@ -31,7 +33,7 @@ from psgdsim.models.pytorch.worker import TrainFn, copy_module
 @remembers_call
 def from_torch(
     make: Callable[..., Any],
-    predict: Predict = "class",
+    predict: Predict | None = None,
     state: StateMode | Sequence[str] = "auto",
     *,
     loss: LossFn | None = None,
@@ -94,8 +96,10 @@ def from_torch(
     changing = () if isinstance(state, str) else tuple(state)
     has_own_loss = any(function is not None for function in (loss, train, evaluate))
 
+    objective = "class" if predict is None else predict
+
     def with_batches(module: Any, problem: ModelContext) -> TorchNetwork:
-        arguments = module, problem, device, loss or losses.make_pair_loss(predict), goals or {}
+        arguments = module, problem, device, loss or losses.make_pair_loss(objective), goals or {}
         if train is None:
             network = UserLossNetwork(*arguments, evaluate=evaluate, changing=changing)
             network.term_counter = make_term_counter(network, count, has_own_loss=loss is not None)
@@ -118,11 +122,16 @@ def from_torch(
         code = UserCode(optimizer, aggregate, accepts_initial_buffers=state == "recomputed")
         return prepare_model(model, problem, create, _choose_loss, code)
 
-    model = unprepared(prepare, predict, cast(StateMode, state) if isinstance(state, str) else "shared")
+    model = unprepared(prepare, objective, cast(StateMode, state) if isinstance(state, str) else "shared")
     used_keys = _used_optimizer_keys(train, optimizer)
     facts = replace(
         model.facts, has_own_loss=has_own_loss, of_optimizer=used_keys, count_terms=count, takes_arrays=True
     )
+    if predict is None and not has_own_loss:
+        as_regressor = partial(
+            from_torch, make, "number", state, aggregate=aggregate, optimizer=optimizer, device=device
+        )
+        model = replace(model, setup=replace(model.setup, as_regressor=as_regressor))
     return replace(model, facts=facts, is_correct=None if has_own_loss else model.is_correct)
 
 
@@ -254,7 +263,12 @@ def _choose_loss(model: Model, network: TorchNetwork) -> Model:
         network.notes.append(f"its one output is taken for {output}, with the binary cross-entropy as the loss")
         return replace(model, loss=losses.binary_loss, is_correct=losses.has_right_sign)
     if problem.targets.dtype.kind == "f":
-        raise ValueError("the targets are floats: expected loss=, or predict='number' for half the squared error")
+        raise ValueError(
+            "expected one class for each sample; got floats. Give from_torch a loss=, or predict='number' for half the "
+            "squared error"
+        )
+    if network.output_shape == (1,) and model.setup.as_regressor is not None and not network.probability_modes:
+        raise OneOutputError(problem.num_outputs)
     return model
 
 

@@ -31,6 +31,7 @@ from psgdsim.scenario.building.custom_training import custom_round_obstacle
 from psgdsim.scenario.building.earlier_run import with_earlier_run
 from psgdsim.scenario.building.initial_metadata import align_dataset, initial_metadata_of
 from psgdsim.scenario.building.personal_start import with_personal_start
+from psgdsim.scenario.building.regression import REGRESSION_NOTE, as_regressor, fits_numbers
 from psgdsim.scenario.building.sites import SiteAccess, load_sites
 from psgdsim.scenario.building.state_scoring import with_state_scoring
 from psgdsim.scenario.building.streams import check_streams, data_demand, data_spec
@@ -190,6 +191,10 @@ def _with_masked_loss(model: Model, dataset: Dataset) -> Model:
 
 
 def _adapt_to_data(scenario: Scenario, model: Model, dataset: Dataset) -> Model:
+    if fits_numbers(scenario, model, dataset):
+        model = _prepare_model(scenario, as_regressor(model), dataset)
+        _check_evaluation(scenario, model)
+        return replace(model, setup=replace(model.setup, notes=(*model.setup.notes, REGRESSION_NOTE)))
     model = _prepare_model(scenario, _as_text_classifier(model, dataset), dataset)
     return _with_masked_loss(model, dataset) if dataset.has_masks and model.own_loss is None else model
 
@@ -201,9 +206,14 @@ def _prepare_model(scenario: Scenario, model: Model, dataset: Dataset) -> Model:
         model = plain(model, dataset.input_shape, dataset.num_outputs)
         return model if model.setup.tuning == Tuning() else tuned(model, _describe_problem(scenario, model, dataset))
     model = model.setup.prepare(model, _describe_problem(scenario, model, dataset))
+    _check_evaluation(scenario, model)
+    return model
+
+
+def _check_evaluation(scenario: Scenario, model: Model) -> None:
+    """Raise `ScenarioError` if the metrics or criteria do not fit a model whose loss the data has decided."""
     for path, message in evaluation_conflicts(scenario, model):
         raise ScenarioError(f"scenario {scenario.name!r}: {'.'.join(map(str, path))}: {message}")
-    return model
 
 
 def model_files(scenario: Scenario) -> dict[str, Sequence[Path]]:
