@@ -135,6 +135,7 @@ class DataDemand(NamedTuple):
         keeps_order: whether the partition takes the training samples in the order of the file.
         needs_groups: whether each worker needs whole groups of samples.
         scores_clients: whether each client is tested on the samples of its own groups.
+        has_fixed_outputs: as in the model's `Setup`.
     """
 
     world_size: int
@@ -150,6 +151,7 @@ class DataDemand(NamedTuple):
     keeps_order: bool = False
     needs_groups: bool = False
     scores_clients: bool = False
+    has_fixed_outputs: bool = False
 
     @property
     def is_site(self) -> bool:

@@ -45,6 +45,8 @@ def load_passed(
         kind = "numbers"  # as in a table
     targets, num_outputs = _targets(all_labels[rows], kind, source)
     source.are_classes_guessed &= predict is None
+    if source.are_classes_guessed and all_labels.dtype.kind == "f":
+        source.guess("the target's whole numbers are classes (predict: class)")
     if targets.dtype.kind != "f":
         source.derive("classes", "the classes", "[NAME, ...]")
     num_train = len(labels[0])

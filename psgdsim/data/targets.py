@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 from psgdsim.base.errors import DatasetError, format_list, format_value
@@ -34,10 +34,10 @@ def are_quantities(labels: np.ndarray) -> bool:
     if labels.dtype.kind != "f":
         return False
     values = np.unique(labels).tolist()
-    return len(values) > MAX_CLASSES and not _are_counted(values)
+    return len(values) > MAX_CLASSES and not are_counted(values)
 
 
-def _are_counted(values: Sequence[float]) -> bool:
+def are_counted(values: Sequence[float]) -> bool:
     """Whether sorted whole numbers count from 0 or 1, with few gaps."""
     return values[0] in (0, 1) and values[-1] - values[0] < 1.1 * len(values)
 
@@ -103,17 +103,25 @@ def class_problems(dataset: Dataset, *, has_own_loss: bool) -> Iterator[str]:
 def _maybe_numbers(sizes: dict[str, int], *, has_own_loss: bool) -> Iterator[str]:
     """Yield why whole numbers, with these numbers of samples, may be quantities."""
     values = sorted(map(float, sizes))
-    start = f"the target has {len(values)} whole numbers from {values[0]:g} to {values[-1]:g}"
     if has_own_loss:
         if values != list(range(len(values))):  # otherwise classes and numbers are the same values
             yield (
-                f"{start}, and only your loss knows what they are: write `data.predict: number` to get them as they "
-                f"are, or `data.predict: class` for 0 to {len(values) - 1}"
+                f"{_describe_numbers(values)}, and only your loss knows what they are: write `data.predict: number` to "
+                f"get them as they are, or `data.predict: class` for 0 to {len(values) - 1}"
             )
         return
-    num_rare = sum(size < _MIN_SAMPLES for size in sizes.values())
-    if len(values) > _FEW_CLASSES and (not _are_counted(values) or 4 * num_rare > len(values)):
+    yield from unlikely_classes(values, sizes.values(), "write `data.predict: class`")
+
+
+def unlikely_classes(values: Sequence[float], sizes: Iterable[int], remedy: str) -> Iterator[str]:
+    """Yield why sorted whole numbers, with these numbers of samples, are no classes; `remedy` says that they are."""
+    num_rare = sum(size < _MIN_SAMPLES for size in sizes)
+    if len(values) > _FEW_CLASSES and (not are_counted(values) or 4 * num_rare > len(values)):
         yield (
-            f"{start}, which look like quantities, but the model classifies: choose a model for numbers, such as "
-            "`loss: squared_error` or a module with predict='number', or write `data.predict: class`"
+            f"{_describe_numbers(values)}, which look like quantities, but the model classifies: choose a model for "
+            f"numbers, such as `loss: squared_error` or a module with predict='number', or {remedy}"
         )
+
+
+def _describe_numbers(values: Sequence[float]) -> str:
+    return f"the target has {len(values)} whole numbers from {values[0]:g} to {values[-1]:g}"

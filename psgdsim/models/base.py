@@ -399,6 +399,7 @@ class Setup:
         refusals: the reasons why a new run must not train the model; a stored run's model can still be exported.
         as_classifier: `(num_tokens) -> model`, replaces a language model for texts with one class each.
         as_regressor: `() -> model`, replaces a user's module without `predict` for data with numbers to predict.
+        has_fixed_outputs: whether a user's module is created without the data's number of outputs, and so states it.
         has_masks: as in `Dataset`.
         batch_weight: `(ids) -> factor` on a training batch's gradient, by which blocks of unequal sizes count.
         personal: the local parameters with which each client begins, by rank, if they differ from the model's.
@@ -416,6 +417,7 @@ class Setup:
     refusals: tuple[str, ...] = ()
     as_classifier: Callable[[int], Model] | None = None
     as_regressor: Callable[[], Model] | None = None
+    has_fixed_outputs: bool = False
     personal: PersonalParams = field(default_factory=dict, compare=False)
     rescores_state: bool = False
     has_masks: bool = False

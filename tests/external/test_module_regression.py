@@ -24,7 +24,7 @@ TARGETS = {
     "grades": np.clip(np.round(SIGNAL + 5), 3, 8).astype(int),
     "negative integers": np.round(SIGNAL).astype(int),
 }
-LINE = "it is taken for a regression, so the loss is half the squared error"
+LINE = "it is taken for a regression; the loss is half the squared error"
 
 
 @pytest.fixture
@@ -92,10 +92,44 @@ def test_a_jax_module_trains_as_with_predict_number(make, kind, run):
     assert got.summary["final"] == expected.summary["final"]
 
 
-def test_a_module_that_takes_its_width_from_few_whole_numbers_classifies(run):
+def test_the_loss_of_several_targets_is_summed(run):
+    result = run(models.from_torch(lambda: nn.Linear(3, 3)), arrays(2 * X))
+    outputs = result.module()(torch.tensor(X)).detach()
+    assert result.summary["final"]["test_loss"] == pytest.approx(3 * half_mse(outputs, 2 * X.reshape(-1)), rel=1e-4)
+
+
+def test_a_module_may_squeeze_a_batch_of_one_sample(run):
+    class Squeezed(nn.Linear):
+        def forward(self, rows):
+            return super().forward(rows).squeeze()
+
+    got, expected = (
+        run(models.from_torch(lambda kind=kind: kind(3, 1)), arrays(SIGNAL), batch_size=1)
+        for kind in (Squeezed, nn.Linear)
+    )
+    assert got.summary["final"] == expected.summary["final"]
+
+
+def test_counts_in_a_dataset_are_classes_only_if_the_user_states_their_number(run):
+    counts = TARGETS["whole floats"].astype(int)
+    with pytest.raises(ScenarioError, match=r"which look like quantities.*give data\.from_torch the num_outputs"):
+        run(models.from_torch(lambda num: nn.Linear(3, num)), pairs(counts))
+    result = run(models.from_torch(lambda: nn.Linear(3, counts.max() + 1)), pairs(counts))
+    assert result.summary["final"]["test_accuracy"] is not None
+
+
+def test_a_module_that_takes_its_width_from_few_whole_numbers_classifies(run, capsys):
     result = run(models.from_torch(lambda num: nn.Linear(3, num)), arrays(TARGETS["grades"].astype(float)))
     assert result.module()(torch.tensor(X)).shape == (240, 9)
-    assert "test_accuracy" in result.summary["final"]
+    assert "the target's whole numbers are classes" in capsys.readouterr().err
+    assert result.summary["final"]["test_accuracy"] is not None
+
+
+def test_many_numbered_classes_of_a_frame_may_have_gaps(run):
+    labels = np.repeat(np.delete(np.arange(120), [7, 50]), 10)
+    frame = pd.DataFrame({"a": np.sin(labels), "b": np.cos(labels), "label": labels})
+    result = run(models.from_torch(lambda num: nn.Linear(2, num)), (frame, "label"))
+    assert result.summary["final"]["test_accuracy"] is not None
 
 
 def test_zeros_and_ones_are_numbers_if_the_scenario_says_so(tiny, tmp_path):

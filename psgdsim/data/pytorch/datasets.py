@@ -51,7 +51,8 @@ def from_torch(
         test: likewise; None to hold out `test_share` of a map-style `train`. Beside streams, also one `DataLoader`, or
             a function that returns an iterator of batches.
         test_share: share of the samples, a fixed random subset, that is for testing if there is no `test`.
-        num_outputs: the number of classes; None for one more than the largest target. Floats are regression targets.
+        num_outputs: the number of classes; None for one more than the largest target. Floats are regression targets,
+            and so are integers if the model predicts numbers.
         collate_fn: as for a `DataLoader`; only for PyTorch models.
         drop_last: as for a `DataLoader`, in strategies that train for epochs, and for an `IterableDataset`.
         targets: the labels for a partition by class: one for each sample of `train`, or a function of a sample. None to
@@ -82,8 +83,7 @@ def from_torch(
 
     def load(seed: int, *, demand: DataDemand | None = None) -> Dataset:
         samples = TorchSamples(train, test, test_share, seed, "pairs", demand)
-        has_numbers = demand is not None and demand.targets == "numbers" and num_outputs is None
-        dataset = as_lazy_dataset(samples, num_outputs, has_numbers=has_numbers)
+        dataset = as_lazy_dataset(samples, num_outputs, demand)
         if targets is not None:
             groups, test_groups = samples.labels(targets)
             is_known = groups.dtype.kind == "i" and (test_groups >= 0).all()

@@ -12,11 +12,13 @@ from psgdsim.base.errors import DatasetError, format_value
 from psgdsim.base.lazy import jax, jnp, np
 from psgdsim.base.randomness.global_rng import seeded
 from psgdsim.base.types import Array, Key, TorchSampleReader
-from psgdsim.data.base import Dataset
+from psgdsim.data.base import DataDemand, Dataset
 from psgdsim.data.preprocessing import scale_pixels
 from psgdsim.data.pytorch.samples import SampleFormatError, TorchSamples, as_dataset_error
+from psgdsim.data.source import DataProvenance
 from psgdsim.data.splits import fixed_permutation
 from psgdsim.data.streams import RedrawnRows
+from psgdsim.data.targets import unlikely_classes
 
 NUM_PROBED: Final = 16
 """The number of samples on which a list of targets is compared with the samples' own."""
@@ -24,12 +26,15 @@ NUM_PROBED: Final = 16
 _CUSTOM_LOSS_ADVICE: Final = "; other samples need a PyTorch model with loss="
 
 
-def as_lazy_dataset(samples: TorchSamples, num_outputs: int | None, *, has_numbers: bool) -> Dataset:
+def as_lazy_dataset(samples: TorchSamples, num_outputs: int | None, demand: DataDemand | None) -> Dataset:
     """Return samples that are pairs as a data set whose arrays are read on demand.
 
-    Targets that are integers are classes, unless `has_numbers`.
+    Targets that are integers are classes, unless the model predicts numbers.
     """
-    pairs = _PairReader(samples, num_outputs, has_numbers=has_numbers)
+    predicted = None if demand is None or num_outputs is not None else demand.targets
+    pairs = _PairReader(samples, num_outputs, has_numbers=predicted == "numbers")
+    if predicted == "classes" and demand is not None and not demand.has_fixed_outputs:
+        _refuse_quantities(pairs.counted_labels, samples.source)
     train, test = samples.train.indices, samples.test.indices
     samples.source.target = "the second item of a sample"
     if pairs.is_scaled:
@@ -46,11 +51,19 @@ def as_lazy_dataset(samples: TorchSamples, num_outputs: int | None, *, has_numbe
     return replace(data, pixel_unit=255 if pairs.is_scaled else 1 if reader.keeps_axes else None)
 
 
+def _refuse_quantities(labels: np.ndarray | None, source: DataProvenance) -> None:
+    if labels is not None and labels.ndim == 1:
+        values, sizes = np.unique(labels, return_counts=True)
+        for reason in unlikely_classes(values.tolist(), sizes.tolist(), "give data.from_torch the num_outputs"):
+            source.refuse(reason)
+
+
 class _PairReader:
     """Samples as float32 or int32, with images in psgdsim's layout.
 
     Attributes:
         shape: the shape of one input.
+        counted_labels: all labels, if the number of classes follows from them.
     """
 
     def __init__(self, samples: TorchSamples, num_outputs: int | None, *, has_numbers: bool) -> None:
@@ -66,22 +79,24 @@ class _PairReader:
         width = () if is_class and self._first_target.shape == (1,) else self._first_target.shape
         self._target_cache: np.ndarray = np.zeros((len(samples), *width), np.int32 if is_class else np.float32)
         self._is_cached, self._num_classes = np.zeros(len(samples), bool), num_outputs if is_class else None
+        self.counted_labels = self._all_labels() if is_class and not num_outputs else None
+        if self.counted_labels is not None:
+            self._num_classes = max(1, int(self.counted_labels.max()) + 1)
         if is_class:
-            self._num_classes = num_outputs or self._count_classes()
             self._check_classes(np.flatnonzero(self._is_cached), self._target_cache[self._is_cached])
             self.targets(fixed_permutation(len(samples))[:NUM_PROBED])
         self.num_outputs = self._num_classes or self._first_target.size
 
-    def _count_classes(self) -> int:
-        """Return the number of classes, without reading every sample if the data sets list their targets."""
+    def _all_labels(self) -> np.ndarray:
+        """Return the labels, without reading every sample if the data sets list their targets."""
         listed = [_listed_targets(dataset) for dataset in self._samples.datasets.values()]
         probed = fixed_permutation(len(self._samples))[:NUM_PROBED]
         if all(labels is not None and labels[0].size == self._first_target.size for labels in listed):
             joined = np.concatenate([np.reshape(labels, (-1, *self._target_cache.shape[1:])) for labels in listed])
             if np.array_equal(joined[probed], self.targets(probed)):
                 self._samples.source.guesses.append(f"{joined.max() + 1} classes, by the Dataset's largest target")
-                return int(joined.max()) + 1
-        return max(1, int(self.targets(np.arange(len(self._samples))).max()) + 1)
+                return joined
+        return np.asarray(self.targets(np.arange(len(self._samples))))
 
     def inputs(self, indices: np.ndarray) -> np.ndarray:
         """Return the inputs that evaluations see."""

@@ -31,7 +31,7 @@ from psgdsim.data.tabular.review import review_columns
 from psgdsim.data.tabular.samples import SortBy, choose_samples
 from psgdsim.data.tabular.store import ColumnEncoder
 from psgdsim.data.tabular.summary import ColumnSummary, TableForm, TableSummary
-from psgdsim.data.targets import MAX_CLASSES
+from psgdsim.data.targets import MAX_CLASSES, are_counted
 
 RowReader = Callable[["np.ndarray"], "np.ndarray"]
 """Maps rows of the matrix to the model's inputs."""
@@ -275,7 +275,7 @@ class TableReader:
         """Whether the distinct whole numbers of a target are few, or count the outputs of a classifier."""
         demand = self._options.hold_out.demand
         is_classifier = demand is not None and demand.targets == "classes" and not demand.is_site
-        return len(numbers) <= MAX_CLASSES or (is_classifier and numbers[0] in (0, 1) and (np.diff(numbers) == 1).all())
+        return len(numbers) <= MAX_CLASSES or (is_classifier and are_counted(numbers.tolist()))
 
     @property
     def _target_place(self) -> str:

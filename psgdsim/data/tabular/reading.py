@@ -279,7 +279,8 @@ class _TableReader:
         if (classes := _one_hot_classes(piece, parts)) is None:
             raise ValueError(
                 f"{file}: {self.target}: expected one value in each row, or one-hot labels; got {len(parts)} other "
-                f"numbers: name one as the target, such as {parts[0]}, and the others in leave_out"
+                f"numbers: name one as the target, such as {parts[0]}, and the others in leave_out. To predict all, "
+                "pass arrays to a module of your own, without a table's keys such as standardize"
             )
         columns = {name: cells for name, cells in piece.columns.items() if name not in parts}
         return piece._replace(columns={**columns, self.target: classes})

@@ -150,7 +150,10 @@ def _check_parameters(network: TorchNetwork) -> None:
 def _check_outputs(model: Model, network: TorchNetwork) -> None:
     problem, got = network.problem, network.output_shape
     if model.facts.is_language != (problem.targets.ndim > 1 and problem.targets.dtype.kind in "iu"):
-        raise ValueError("expected predict='token' for data with one target per token, and for no other; or give loss=")
+        raise ValueError(
+            "expected predict='token' for data with one target per token, and for no other; for several numbers to "
+            "predict, give from_torch predict='number', or a loss="
+        )
     width = 1 if model.loss is losses.binary_loss else problem.num_outputs
     expected = (*(problem.targets.shape[1:] if model.facts.is_language else ()), width)
     is_padded = model.facts.is_language and got[:-1] == expected[:-1] and got[-1] > width  # as vocabularies often are

@@ -95,7 +95,6 @@ def from_torch(
         raise ValueError("from_torch: count: expected loss=, whose terms it counts, and no train=")
     changing = () if isinstance(state, str) else tuple(state)
     has_own_loss = any(function is not None for function in (loss, train, evaluate))
-
     objective = "class" if predict is None else predict
 
     def with_batches(module: Any, problem: ModelContext) -> TorchNetwork:
@@ -127,12 +126,11 @@ def from_torch(
     facts = replace(
         model.facts, has_own_loss=has_own_loss, of_optimizer=used_keys, count_terms=count, takes_arrays=True
     )
+    setup = replace(model.setup, has_fixed_outputs=callable(make) and num_required_args(make) == 0)
     if predict is None and not has_own_loss:
-        as_regressor = partial(
-            from_torch, make, "number", state, aggregate=aggregate, optimizer=optimizer, device=device
-        )
-        model = replace(model, setup=replace(model.setup, as_regressor=as_regressor))
-    return replace(model, facts=facts, is_correct=None if has_own_loss else model.is_correct)
+        keys = {"aggregate": aggregate, "optimizer": optimizer, "device": device}
+        setup = replace(setup, as_regressor=partial(from_torch, make, "number", state, **keys))
+    return replace(model, facts=facts, setup=setup, is_correct=None if has_own_loss else model.is_correct)
 
 
 def _used_optimizer_keys(train: TrainFn | None, optimizer: MakeOptimizer | None) -> tuple[str, ...] | None:

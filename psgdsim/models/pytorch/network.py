@@ -326,6 +326,8 @@ class TorchNetwork:
         self.set_mode(is_training=is_training)
         result = self.forward(self.convert_batch(inputs))
         outputs = getattr(result, "logits", result)
+        if isinstance(outputs, torch.Tensor) and outputs.ndim == 0 and len(inputs) == 1:  # after `squeeze()`
+            outputs = outputs[None]
         if not isinstance(outputs, torch.Tensor) or outputs.shape[:1] != inputs.shape[:1]:
             got = (
                 f"shape {tuple(outputs.shape)}" if isinstance(outputs, torch.Tensor) else f"a {type(outputs).__name__}"

@@ -238,8 +238,9 @@ class StoredRun:
         save `torch.jit.script(module)` or `torch.export.export(module, (samples,))`, which take tensors.
 
         The outputs have the target's units. Classes have the order of `meaning.json`; without `loss=`, labels from 0
-        to 1000 are the outputs' indices instead. With `window`, each row of a data frame is predicted from the earlier
-        rows of its group, and is NaN if there are too few. For a forecast, add a row without a target.
+        to 1000 are the outputs' indices instead, and the outputs of other indices are minus infinity. With `window`,
+        each row of a data frame is predicted from the earlier rows of its group, and is NaN if there are too few. For a
+        forecast, add a row without a target.
 
         As for `save_model`, the run's data, plugins and initial weights must be where the scenario says. A plugin is
         imported only if you have run it before; import any other yourself.

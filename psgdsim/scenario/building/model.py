@@ -120,7 +120,10 @@ def build_model(scenario: Scenario, dataset: Dataset) -> Model:
                 "with data at sites, the model is built on a made-up batch; from_torch(example=) gives one"
             )
         if dataset.input_scale is not None and scenario.model.build().facts.takes_arrays:
-            refusal.add_note("a module gets a table as floats: words one-hot, and numbers scaled (data.standardize)")
+            refusal.add_note(
+                "a module gets a table as floats: words one-hot, and numbers scaled (data.standardize); a sample of "
+                f"this one has the shape {dataset.input_shape}"
+            )
         raise refusal from None
 
 

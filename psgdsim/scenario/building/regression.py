@@ -15,7 +15,7 @@ from psgdsim.scenario.schema import Scenario
 NUM_PROBED: Final = 1024
 """The number of training targets that are read; a `Dataset` of PyTorch loads a whole sample for each."""
 
-REGRESSION_NOTE: Final = "it is taken for a regression, so the loss is half the squared error, not the MSE"
+REGRESSION_NOTE: Final = "it is taken for a regression; the loss is half the squared error, summed over its outputs"
 
 
 def follows_targets(model: Model) -> bool:

@@ -35,6 +35,7 @@ def data_demand(scenario: Scenario, site: int | None = None) -> DataDemand:
         keeps_order=partition.kind == "contiguous",
         needs_groups=partition.build().keeps_groups or strategy.updates.privacy is not None,
         scores_clients=scores_clients(scenario),
+        has_fixed_outputs=model.setup.has_fixed_outputs,
     )
 
 
