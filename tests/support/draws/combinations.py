@@ -394,6 +394,10 @@ class Draw:
         data = {"kind": "table", "path": str(UNTIDY_TABLE), "group": "PATIENT"}
         data |= self._random.choice([{}, {"hold_out": "rows"}, {"in_order": True}, {"partition": "by_group"}])
         self._grow([{"data": data}, {"data": data, "model": {"kind": "mlp", "hidden": [4]}}])
+        if self._happens(0.3):
+            plugins = list(dict.fromkeys([*self.scenario.get("plugins", []), "draws.drawn_own_code"]))
+            pulses = data | {"target": "pulse", "leave_out": ["Label"]}
+            self._grow([{"plugins": plugins, "data": pulses, "model": {"kind": "one_output"}}])
 
     def whole(self) -> dict[str, Any]:
         """Take each step with its probability, and return the scenario."""

@@ -50,6 +50,16 @@ def own_code(brings: Literal["train", "optimizer"], width: int | None = None) ->
     return models.from_torch(_make if width is None else partial(_make, (width,), 2), loss=_loss, **code)
 
 
+def _make_one_output(input_shape, _num_outputs):
+    return _make(input_shape, 1)
+
+
+@models.register_model("one_output")
+def one_output() -> models.Model:
+    """Leave it to the one output to tell that whole numbers are no classes."""
+    return models.from_torch(_make_one_output)
+
+
 @data.register_dataset("own_stream")
 def own_stream(width: int) -> data.DatasetPart:
     """Draw 600 samples in each pass, from the global generator."""
