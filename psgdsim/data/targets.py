@@ -37,6 +37,12 @@ def are_quantities(labels: np.ndarray) -> bool:
     return len(values) > MAX_CLASSES and not are_counted(values)
 
 
+def repeat_like_classes(labels: np.ndarray) -> bool:
+    """Whether most labels have a value that is not rare."""
+    sizes = np.unique(labels, return_counts=True)[1]
+    return bool(2 * sizes[sizes >= _MIN_SAMPLES].sum() > labels.size)
+
+
 def are_counted(values: Sequence[float]) -> bool:
     """Whether sorted whole numbers count from 0 or 1, with few gaps."""
     return values[0] in (0, 1) and values[-1] - values[0] < 1.1 * len(values)

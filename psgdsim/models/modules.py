@@ -54,7 +54,8 @@ def from_flax(make: Callable[[int], Any], predict: Predict | None = None, state:
         make: `(num_outputs) -> module`.
         predict: `class` or `token` for an output per class, with cross-entropy: logits, a softmax, or sigmoids, which
             are divided by their sum; `number` for half the squared error, summed over the outputs. None for `number` if
-            the targets are numbers, or if the module has one output for more than two whole numbers; otherwise `class`.
+            the targets are numbers, or if the module has one output for more than two whole numbers; otherwise
+            `class`. Targets that may be either are refused.
         state: as in `Model`.
     """
 

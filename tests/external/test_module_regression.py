@@ -158,6 +158,44 @@ def test_classes_are_never_taken_for_numbers(make, targets, message, run):
         run(models.from_torch(make), arrays(targets))
 
 
+CODES = np.repeat(np.arange(120) * 37 + 1000, 10)
+CODED = np.sin(CODES)[:, None] * np.ones(3)
+
+
+@pytest.mark.parametrize(
+    "data",
+    [
+        lambda: pairs(TARGETS["grades"].astype("float32")),
+        lambda: (CODED, CODES.astype(float)),
+        lambda: (pd.DataFrame(CODED, columns=[*"abc"]).assign(label=CODES), "label"),
+    ],
+    ids=["float labels", "codes in an array", "codes in a frame"],
+)
+def test_repeated_whole_numbers_are_numbers_only_if_the_module_says_so(data, run):
+    with pytest.raises(ScenarioError, match="whole numbers that repeat, so they may be classes or numbers"):
+        run(models.from_torch(lambda num: nn.Linear(3, num)), data())
+    assert (
+        run(models.from_torch(lambda: nn.Linear(3, 1)), data(), max_steps=0).summary["final"]["test_accuracy"] is None
+    )
+
+
+def test_float_labels_of_minus_and_plus_one_are_no_regression(run):
+    with pytest.raises(ScenarioError, match="expected one class for each sample; got floats"):
+        run(models.from_torch(lambda: nn.Linear(3, 1)), pairs(np.sign(SIGNAL)))
+
+
+def test_sites_need_a_module_or_a_key_that_states_numbers(tiny, tmp_path):
+    for site, rows in {"a": slice(120), "b": slice(120, None)}.items():
+        pd.DataFrame(X[rows], columns=[*"abc"]).assign(y=SIGNAL[rows]).to_csv(tmp_path / f"{site}.csv", index=False)
+    del tiny["model"]
+    tiny |= {"world_size": 2, "data": {"kind": "table", "path": str(tmp_path / "${site}.csv"), "sites": ["a", "b"]}}
+    model = models.from_torch(lambda num: nn.Linear(3, num))
+    with pytest.raises(ScenarioError, match="the targets stay at their sites"):
+        psgdsim.run(tiny, model=model, out=tmp_path / "refused")
+    result = psgdsim.run(tiny, model=model, overrides={"data.predict": "number"}, out=tmp_path / "run")
+    assert result.summary["final"]["test_accuracy"] is None
+
+
 def test_what_the_user_states_holds(run):
     with pytest.raises(ScenarioError, match="expected one class for each sample; got floats"):
         run(models.from_torch(lambda: nn.Linear(3, 1), predict="class"), arrays(SIGNAL))

@@ -52,7 +52,7 @@ def as_lazy_dataset(samples: TorchSamples, num_outputs: int | None, demand: Data
 
 
 def _refuse_quantities(labels: np.ndarray | None, source: DataProvenance) -> None:
-    if labels is not None and labels.ndim == 1:
+    if labels is not None:
         values, sizes = np.unique(labels, return_counts=True)
         for reason in unlikely_classes(values.tolist(), sizes.tolist(), "give data.from_torch the num_outputs"):
             source.refuse(reason)
@@ -63,7 +63,7 @@ class _PairReader:
 
     Attributes:
         shape: the shape of one input.
-        counted_labels: all labels, if the number of classes follows from them.
+        counted_labels: each sample's one label, if the number of classes follows from these.
     """
 
     def __init__(self, samples: TorchSamples, num_outputs: int | None, *, has_numbers: bool) -> None:
@@ -79,9 +79,11 @@ class _PairReader:
         width = () if is_class and self._first_target.shape == (1,) else self._first_target.shape
         self._target_cache: np.ndarray = np.zeros((len(samples), *width), np.int32 if is_class else np.float32)
         self._is_cached, self._num_classes = np.zeros(len(samples), bool), num_outputs if is_class else None
-        self.counted_labels = self._all_labels() if is_class and not num_outputs else None
-        if self.counted_labels is not None:
-            self._num_classes = max(1, int(self.counted_labels.max()) + 1)
+        self.counted_labels: np.ndarray | None = None
+        if is_class and not num_outputs:
+            labels = self._all_labels()
+            self._num_classes = max(1, int(labels.max()) + 1)
+            self.counted_labels = labels if labels.ndim == 1 else None
         if is_class:
             self._check_classes(np.flatnonzero(self._is_cached), self._target_cache[self._is_cached])
             self.targets(fixed_permutation(len(samples))[:NUM_PROBED])

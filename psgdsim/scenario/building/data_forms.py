@@ -15,7 +15,7 @@ from psgdsim.data.base import Dataset
 from psgdsim.data.streams import row_chunks
 from psgdsim.models.base import Model
 from psgdsim.scenario.building.model import build_model, load_data, model_error
-from psgdsim.scenario.building.regression import may_be_numbers
+from psgdsim.scenario.building.regression import check_undecided_targets, may_be_numbers
 from psgdsim.scenario.schema import Scenario
 
 _Load = Callable[..., Dataset]
@@ -27,6 +27,7 @@ _SOURCE_LINE: Final = re.compile(r" \([^()]+:\d+\)$")
 
 def build_model_for_data(scenario: Scenario, dataset: Dataset, trained: ModelMetadata) -> tuple[Model, Dataset]:
     """Return the model and its data; whole numbers are no classes if a module has one output for them."""
+    check_undecided_targets(scenario, dataset)
     load = partial(load_data, scenario, trained, None)
     try:
         return _build_for_any_form(scenario, dataset, load)

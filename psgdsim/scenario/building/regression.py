@@ -5,9 +5,11 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final
 
+from psgdsim.base.errors import ScenarioError
 from psgdsim.base.lazy import np
 from psgdsim.data.base import Dataset
 from psgdsim.data.summaries import NUM_MADE_UP
+from psgdsim.data.targets import are_whole, repeat_like_classes
 from psgdsim.models import layers
 from psgdsim.models.base import Model
 from psgdsim.scenario.schema import Scenario
@@ -18,16 +20,29 @@ NUM_PROBED: Final = 1024
 REGRESSION_NOTE: Final = "it is taken for a regression; the loss is half the squared error, summed over its outputs"
 
 
-def follows_targets(model: Model) -> bool:
-    """Whether a model's loss is still to be chosen."""
-    return model.setup.as_regressor is not None and model.loss is layers.cross_entropy
-
-
 def fits_numbers(scenario: Scenario, model: Model, dataset: Dataset) -> bool:
-    """Whether a model that follows its targets has numbers to predict; floats may also encode classes."""
-    if not follows_targets(model) or dataset.has_batches or dataset.train_targets.dtype.kind != "f":
+    """Whether a module whose loss is still open has numbers to predict; floats may also encode classes."""
+    is_open = model.setup.as_regressor is not None and model.loss is layers.cross_entropy
+    if not is_open or dataset.has_batches or dataset.train_targets.dtype.kind != "f":
         return False
-    return scenario.data.parameters.get("predict") == "number" or not _encode_classes(_probed_targets(dataset))
+    return _states_numbers(scenario) or not _encode_classes(_probed_targets(dataset))
+
+
+def check_undecided_targets(scenario: Scenario, dataset: Dataset) -> None:
+    """Raise `ScenarioError` if neither a module's width nor the data tells numbers from the codes of classes."""
+    model = scenario.model.build()
+    if model.setup.has_fixed_outputs or _states_numbers(scenario) or not fits_numbers(scenario, model, dataset):
+        return
+    if dataset.sites:
+        doubt = "the targets stay at their sites"
+    elif are_whole(_probed_targets(dataset)) and repeat_like_classes(np.asarray(dataset.train_targets[:])):
+        doubt = "the targets are whole numbers that repeat"
+    else:
+        return
+    raise ScenarioError(
+        f"model: {doubt}, so they may be classes or numbers. For a regression, give the model predict='number'; for "
+        "classes, write `data.predict: class`, or give a Dataset integer labels"
+    )
 
 
 def as_regressor(model: Model) -> Model:
@@ -48,11 +63,16 @@ def may_be_numbers(dataset: Dataset) -> bool:
     return not (are_stated or dataset.sites) and len(np.unique(_probed_targets(dataset))) > 2
 
 
+def _states_numbers(scenario: Scenario) -> bool:
+    parameters = scenario.data.parameters
+    return parameters.get("predict") == "number" or bool(parameters.get("scale_target"))
+
+
 def _encode_classes(targets: np.ndarray) -> bool:
-    """Whether floats are labels of 0 and 1, or distributions over classes."""
+    """Whether floats are two labels, such as 0 and 1, or distributions over classes."""
     rows = targets.reshape(len(targets), -1)
     are_distributions = rows.shape[1] > 1 and (rows >= 0).all() and np.allclose(rows.sum(axis=1), 1, atol=1e-3)
-    return bool(are_distributions or np.isin(rows, (0, 1)).all())
+    return bool(are_distributions or (are_whole(rows) and len(np.unique(rows)) <= 2))
 
 
 def _probed_targets(dataset: Dataset) -> np.ndarray:
