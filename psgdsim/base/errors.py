@@ -58,7 +58,7 @@ class OneOutputError(ScenarioError):
     def __str__(self) -> str:
         return (
             f"model: it has one output, but the data's labels need {self.args[0]:,}; give the module an output for "
-            "each class, or write `data.predict: number` for a regression"
+            "each class, or give the model predict='number' for a regression"
         )
 
 

@@ -14,7 +14,14 @@ from psgdsim.data.labels import number_classes
 from psgdsim.data.source import DataProvenance
 from psgdsim.data.splits import fixed_permutation
 from psgdsim.data.streams import some_rows
-from psgdsim.data.targets import are_quantities, are_whole, as_numbers_to_predict, known_rows, without_one_hot
+from psgdsim.data.targets import (
+    are_counted,
+    are_quantities,
+    are_whole,
+    as_numbers_to_predict,
+    known_rows,
+    without_one_hot,
+)
 
 MAX_OUTPUTS: Final = 2**20
 """Larger labels are codes, and no indices of a module's outputs."""
@@ -45,7 +52,7 @@ def load_passed(
         kind = "numbers"  # as in a table
     targets, num_outputs = _targets(all_labels[rows], kind, source)
     source.are_classes_guessed &= predict is None
-    if source.are_classes_guessed and all_labels.dtype.kind == "f":
+    if source.are_classes_guessed and (all_labels.dtype.kind == "f" or not are_counted(np.unique(targets).tolist())):
         source.guess("the target's whole numbers are classes (predict: class)")
     if targets.dtype.kind != "f":
         source.derive("classes", "the classes", "[NAME, ...]")

@@ -21,7 +21,10 @@ _MIN_SAMPLES: Final = 5
 """Fewer samples make a class rare, and are no evidence of a mistake."""
 
 _FEW_CLASSES: Final = 20
-"""Up to this many whole numbers are plausible classes, whatever they are: grades, stars or codes."""
+"""Up to this many whole numbers are plausible classes, such as grades, stars or codes, unless rare and far apart."""
+
+_VERY_FEW_CLASSES: Final = 5
+"""Up to this many are plausible classes even then, as in a tiny file."""
 
 
 def are_whole(numbers: np.ndarray) -> bool:
@@ -122,7 +125,12 @@ def _maybe_numbers(sizes: dict[str, int], *, has_own_loss: bool) -> Iterator[str
 def unlikely_classes(values: Sequence[float], sizes: Iterable[int], remedy: str) -> Iterator[str]:
     """Yield why sorted whole numbers, with these numbers of samples, are no classes; `remedy` says that they are."""
     num_rare = sum(size < _MIN_SAMPLES for size in sizes)
-    if len(values) > _FEW_CLASSES and (not are_counted(values) or 4 * num_rare > len(values)):
+    if len(values) > _FEW_CLASSES:
+        are_unlikely = not are_counted(values) or 4 * num_rare > len(values)
+    else:
+        are_far_apart = values[-1] - values[0] > 2 * len(values)
+        are_unlikely = len(values) > _VERY_FEW_CLASSES and are_far_apart and 2 * num_rare > len(values)
+    if are_unlikely:
         yield (
             f"{_describe_numbers(values)}, which look like quantities, but the model classifies: choose a model for "
             f"numbers, such as `loss: squared_error` or a module with predict='number', or {remedy}"

@@ -112,7 +112,7 @@ def test_a_module_may_squeeze_a_batch_of_one_sample(run):
 
 def test_counts_in_a_dataset_are_classes_only_if_the_user_states_their_number(run):
     counts = TARGETS["whole floats"].astype(int)
-    with pytest.raises(ScenarioError, match=r"which look like quantities.*give data\.from_torch the num_outputs"):
+    with pytest.raises(ScenarioError, match=r"which look like quantities.*give data\.from_torch the number of classes"):
         run(models.from_torch(lambda num: nn.Linear(3, num)), pairs(counts))
     result = run(models.from_torch(lambda: nn.Linear(3, counts.max() + 1)), pairs(counts))
     assert result.summary["final"]["test_accuracy"] is not None
@@ -177,6 +177,12 @@ def test_repeated_whole_numbers_are_numbers_only_if_the_module_says_so(data, run
     assert (
         run(models.from_torch(lambda: nn.Linear(3, 1)), data(), max_steps=0).summary["final"]["test_accuracy"] is None
     )
+
+
+def test_a_few_rare_numbers_that_are_far_apart_are_no_classes(run):
+    pulses = np.array([46, 50, 50, 52, 52, 54, 54, 56, 56, 58, 60, 62, 64, 68, 74] * 2)
+    with pytest.raises(ScenarioError, match="11 whole numbers from 46 to 74, which look like quantities"):
+        run(models.from_torch(lambda num: nn.Linear(3, num)), (X[:30], pulses), batch_size=4)
 
 
 def test_float_labels_of_minus_and_plus_one_are_no_regression(run):

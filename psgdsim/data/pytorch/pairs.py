@@ -23,6 +23,7 @@ from psgdsim.data.targets import unlikely_classes
 NUM_PROBED: Final = 16
 """The number of samples on which a list of targets is compared with the samples' own."""
 
+_NEGATIVE_ADVICE: Final = "; renumber them, or give a regression predict='number', or a PyTorch model a loss="
 _CUSTOM_LOSS_ADVICE: Final = "; other samples need a PyTorch model with loss="
 
 
@@ -54,7 +55,9 @@ def as_lazy_dataset(samples: TorchSamples, num_outputs: int | None, demand: Data
 def _refuse_quantities(labels: np.ndarray | None, source: DataProvenance) -> None:
     if labels is not None:
         values, sizes = np.unique(labels, return_counts=True)
-        for reason in unlikely_classes(values.tolist(), sizes.tolist(), "give data.from_torch the num_outputs"):
+        for reason in unlikely_classes(
+            values.tolist(), sizes.tolist(), "give data.from_torch the number of classes as num_outputs"
+        ):
             source.refuse(reason)
 
 
@@ -146,7 +149,7 @@ class _PairReader:
             invalid := np.argwhere((classes < 0) | (classes >= self._num_classes))
         ):
             got = classes[tuple(invalid[0])]
-            advice = "; give the model predict='number', or in PyTorch a loss=" if got < 0 else "; give num_outputs"
+            advice = _NEGATIVE_ADVICE if got < 0 else "; give num_outputs"
             where = self._samples.name(int(indices[invalid[0][0]]))
             raise DatasetError(f"data: {where}: expected classes from 0 to {self._num_classes - 1}; got {got}{advice}")
 

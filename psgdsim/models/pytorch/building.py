@@ -159,15 +159,17 @@ def _check_outputs(model: Model, network: TorchNetwork) -> None:
     is_padded = model.facts.is_language and got[:-1] == expected[:-1] and got[-1] > width  # as vocabularies often are
     if got != expected and not is_padded:
         raise ValueError(
-            f"expected outputs of shape {expected} for a sample of this data{_describe_classes(problem)}; got {got}. "
+            f"expected outputs of shape {expected} for a sample of this data{_describe_targets(problem)}; got {got}. "
             "Change the module's last layer, or give from_torch a loss="
         )
     jax.eval_shape(model.loss, abstract_array((len(problem.targets), *got)), problem.targets)  # refuses other targets
     network.loss_fn = losses.TORCH_MEAN_LOSSES.get(model.loss)
 
 
-def _describe_classes(problem: ModelContext) -> str:
+def _describe_targets(problem: ModelContext) -> str:
     names = list(problem.class_names)
+    if problem.targets.dtype.kind == "f":
+        return ", whose targets are numbers (classes need integer labels)"
     if not names:
         return ""
     are_indices = names == list(map(str, range(len(names))))  # of which some may not occur

@@ -262,8 +262,8 @@ def _choose_loss(model: Model, network: TorchNetwork) -> Model:
         return replace(model, loss=losses.binary_loss, is_correct=losses.has_right_sign)
     if problem.targets.dtype.kind == "f":
         raise ValueError(
-            "expected one class for each sample; got floats. Give from_torch a loss=, or predict='number' for half the "
-            "squared error"
+            "expected one class for each sample; got floats. Make the labels integers from 0, or give from_torch a "
+            "loss=, or predict='number' for a regression"
         )
     if network.output_shape == (1,) and model.setup.as_regressor is not None and not network.probability_modes:
         raise OneOutputError(problem.num_outputs)

@@ -39,9 +39,10 @@ def check_undecided_targets(scenario: Scenario, dataset: Dataset) -> None:
         doubt = "the targets are whole numbers that repeat"
     else:
         return
+    remedy = "write `data.predict: class`" if dataset.reader is None else "make the labels integers from 0"
     raise ScenarioError(
         f"model: {doubt}, so they may be classes or numbers. For a regression, give the model predict='number'; for "
-        "classes, write `data.predict: class`, or give a Dataset integer labels"
+        f"classes, {remedy}"
     )
 
 
