@@ -33,11 +33,13 @@ class TorchSampleReader(NamedTuple):
             training samples. Without `redraw`, returns a `DataLoader`'s batch for a subset of the data set's inputs.
         redraw: `(ids, key) -> (inputs, targets)`, the jittable form of `read`; None if samples are not arrays.
         keeps_axes: whether images keep the user's axis order, which may or may not have channels last.
+        tensor_dtype: with `redraw`, the type of the user's own inputs, such as `torch.float64`; None if no tensors.
     """
 
     read: Callable[[Any], Any]
     redraw: Callable[[Any, Any], Any] | None = None
     keeps_axes: bool = False
+    tensor_dtype: Any = None
 
 
 class SgdSettings(NamedTuple):

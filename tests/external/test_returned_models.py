@@ -130,6 +130,32 @@ def test_a_module_repeats_what_the_run_did_to_the_samples(make, inputs, targets,
     assert_run_loss(run, run.module()(samples), (Y if is_frame else targets)[NUM_TRAIN:])
 
 
+def embedding():
+    return nn.Sequential(nn.Embedding(256, 2), nn.Flatten(), nn.Linear(6, 3))
+
+
+@pytest.mark.parametrize(
+    ("make", "inputs", "is_plain"),
+    [
+        (flat(2), torch.tensor(VITALS), False),
+        (flat(2), torch.tensor(VITALS).half(), False),
+        (flat(2), VITALS, False),
+        (convolution, torch.tensor(BYTES / 255).permute(0, 3, 1, 2), False),
+        (embedding, torch.tensor(BYTES[:, 0, 0]), False),
+        (embedding, torch.tensor(BYTES[:, 0, 0]).long(), True),
+        (flat(2), torch.tensor(VITALS).float(), True),
+    ],
+    ids=["float64", "float16", "numpy", "float64 images", "uint8 codes", "int64 codes", "float32"],
+)
+def test_a_module_takes_the_samples_of_a_dataset_in_their_own_type(make, inputs, is_plain):
+    pairs = list(zip(inputs, Y, strict=True))
+    data = psgdsim.data.from_torch(pairs[:NUM_TRAIN], pairs[NUM_TRAIN:])
+    run = psgdsim.run(small_scenario(world_size=2), model=from_torch(make), data=data, quiet=True)
+    module = run.module()
+    assert_run_loss(run, module(inputs[NUM_TRAIN:]), Y[NUM_TRAIN:])
+    assert (not module._forward_pre_hooks) == is_plain
+
+
 def test_each_row_of_a_series_is_predicted_from_the_earlier_rows_of_its_group():
     days = pd.date_range("2024-01-01", periods=NUM // 2).repeat(2)
     watts = np.where(np.arange(NUM) == 80, np.nan, 900 + 50 * np.sin(np.arange(NUM)))

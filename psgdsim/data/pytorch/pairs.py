@@ -44,7 +44,10 @@ def as_lazy_dataset(samples: TorchSamples, num_outputs: int | None, demand: Data
     targets: Any = [RedrawnRows(pairs.targets, indices) for indices in (train, test)]
     has_images = len(pairs.shape) == 3
     reader = TorchSampleReader(
-        pairs.draw, _make_jittable_draw(weakref.proxy(pairs)), keeps_axes=has_images and not pairs.is_tensor
+        pairs.draw,
+        _make_jittable_draw(weakref.proxy(pairs)),
+        keeps_axes=has_images and not pairs.is_tensor,
+        tensor_dtype=pairs.tensor_dtype,
     )
     data = Dataset(
         inputs[0], targets[0], inputs[1], targets[1], pairs.num_outputs, has_images=has_images, reader=reader
@@ -75,6 +78,7 @@ class _PairReader:
         with as_dataset_error(samples.name(0)):
             example, self._first_target = _to_array(first), _to_array(target)
         self._shape, self.is_tensor = example.shape, hasattr(first, "detach")
+        self.tensor_dtype = first.dtype if self.is_tensor else None
         self.is_scaled = example.dtype == np.uint8 and example.ndim in (2, 3)
         self._dtype = np.float32 if example.dtype.kind == "f" else np.int32
         self.shape = self._convert_inputs([0], [example]).shape[1:]

@@ -103,12 +103,13 @@ def _as_sequence(hooked: Any, module: Any, inputs: ArrayInputs | None, output_la
     module.training = hooked.training  # the two share everything else
     if output_layer is None and inputs is not None and isinstance(inputs.layer, sample_layers.NumberType):
         return module  # keeps its methods and its further arguments
-    before = [] if inputs is None else [inputs.layer, sample_layers.CastLike(_float_parameter(module))]
+    before = [] if inputs is None else [inputs.layer, sample_layers.CastLike(float_parameter(module))]
     after = [] if output_layer is None else [output_layer]
     return torch.nn.Sequential(*before, module, *after)
 
 
-def _float_parameter(module: Any) -> Tensor:
+def float_parameter(module: Any) -> Tensor:
+    """Return the parameter whose type and device a module's inputs get."""
     return next(parameter for parameter in module.parameters() if parameter.is_floating_point())
 
 
@@ -133,7 +134,7 @@ class _InputHook:
         inputs = convert(samples)
         if not torch.is_tensor(inputs):
             return inputs
-        like = _float_parameter(module)
+        like = float_parameter(module)
         return inputs.to(like if inputs.is_floating_point() else like.device)
 
 

@@ -35,7 +35,7 @@ def with_user_terms(module: Any, task: Task, data_keys: Mapping[str, Any]) -> An
     elif task.dataset.input_columns:
         inputs = _table_inputs(task, data_keys)
     else:
-        inputs = _image_inputs(task, data_keys)
+        inputs = _image_inputs(task, data_keys) or _pair_inputs(module, task)
     return user_samples.with_hooks(module, inputs, _output_layer(module, task))
 
 
@@ -45,10 +45,23 @@ def scaled_outputs_note(scale: ColumnScale) -> str:
 
 
 def _passed_inputs(task: Task) -> user_samples.ArrayInputs:
-    layer = sample_layers.NumberType(has_floats=task.dataset.train_inputs.dtype.kind == "f")
+    layer = _number_type(task)
     if (shape := _image_shape(task)) is not None:
         layer = torch.nn.Sequential(layer, sample_layers.ChannelsFirst(shape))
     return user_samples.ArrayInputs(layer)
+
+
+def _pair_inputs(module: Any, task: Task) -> user_samples.ArrayInputs | None:
+    """Return the conversion of a `Dataset`'s inputs; None if they need none, so that the module stays a plain one."""
+    reader = task.dataset.reader
+    if reader is None or task.dataset.has_batches:
+        return None
+    is_unchanged = reader.tensor_dtype in (torch.int64, user_samples.float_parameter(module).dtype)
+    return None if is_unchanged else user_samples.ArrayInputs(_number_type(task))
+
+
+def _number_type(task: Task) -> Any:
+    return sample_layers.NumberType(has_floats=task.dataset.train_inputs.dtype.kind == "f")
 
 
 def _table_inputs(task: Task, data_keys: Mapping[str, Any]) -> user_samples.TableInputs:
