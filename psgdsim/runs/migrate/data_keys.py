@@ -1,7 +1,7 @@
 """The keys with which today's readers give an earlier run the samples that it was trained on.
 
 Up to 0.27, the last column was the target, every other column an input, every spelling a word of its own, and single
-rows were held out. A run's arrays fit only that reading.
+rows were held out. Some forms of dates were words too. A run's arrays fit only that reading.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from typing import Any
 from psgdsim.base.errors import MAX_NAME_LENGTH
 from psgdsim.base.io.files import read_json_object
 from psgdsim.base.io.model_metadata import METADATA_FILE, plain_spelling
+from psgdsim.base.tables.dates import is_date
 
 
 def with_former_reading(keys: Mapping[str, Any], folder: Path) -> dict[str, Any]:
@@ -25,7 +26,7 @@ def with_former_reading(keys: Mapping[str, Any], folder: Path) -> dict[str, Any]
     if keys["kind"] == "chat":
         return upgraded
     classes = meaning.get("classes") or described.get("classes", {}).get("names", [])
-    if _has_confusable(classes) and not keys.get("classes"):
+    if _are_read_differently(classes) and not keys.get("classes"):
         upgraded["classes"] = classes
     warnings = " ".join(described.get("warnings", ()))
     if keys["kind"] == "images":
@@ -40,7 +41,7 @@ def with_former_reading(keys: Mapping[str, Any], folder: Path) -> dict[str, Any]
 
 
 def _former_columns(keys: Mapping[str, Any], described: Mapping[str, Any], inputs: Sequence[str]) -> dict[str, Any]:
-    """Return the keys for the target, the inputs and the words that are spelled alike."""
+    """Return the keys for the target, the inputs and the words that are read differently today."""
     columns = described.get("inputs", {}).get("columns", {}).get("names")
     columns = columns or list(dict.fromkeys(name.partition("=")[0] for name in inputs))
     whole_titles = [name for name in columns if len(name) < MAX_NAME_LENGTH]  # a summary cuts longer ones
@@ -50,10 +51,11 @@ def _former_columns(keys: Mapping[str, Any], described: Mapping[str, Any], input
     words = {
         column: [name[len(column) + 1 :] for name in inputs if name.startswith(f"{column}=")] for column in columns
     }
-    if confusable := {column: own for column, own in words.items() if _has_confusable(own)}:
-        former["categories"] = confusable | (keys.get("categories") or {})
+    if pinned := {column: own for column, own in words.items() if _are_read_differently(own)}:
+        former["categories"] = pinned | (keys.get("categories") or {})
     return former
 
 
-def _has_confusable(words: Sequence[str]) -> bool:
-    return len(set(map(plain_spelling, words))) < len(words)
+def _are_read_differently(words: Sequence[str]) -> bool:
+    """Whether today's readers would merge some of the words, or take them for dates."""
+    return len(set(map(plain_spelling, words))) < len(words) or any(map(is_date, words))

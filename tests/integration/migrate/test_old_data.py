@@ -9,9 +9,10 @@ import psgdsim
 from psgdsim.runs.results.trained import rebuild_task
 
 
-@pytest.mark.parametrize("name", ["table", "series", "pixels", "frame"])
+@pytest.mark.parametrize("name", ["table", "series", "pixels", "frame", "dates"])
 def test_a_run_has_its_own_test_loss_and_resumes(name, tmp_path, monkeypatch):
-    monkeypatch.chdir(archives.unpack("data_runs_of_1ec7c1b", tmp_path))
+    archive = "date_words_of_1ec7c1b" if name == "dates" else "data_runs_of_1ec7c1b"
+    monkeypatch.chdir(archives.unpack(archive, tmp_path))
     run = psgdsim.load_run(name)
     loss = rebuild_task(run, {}).evaluate(run.params)["test_loss"]
     assert loss == pytest.approx(run.summary["final"]["test_loss"], rel=1e-5)
