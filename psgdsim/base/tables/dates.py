@@ -28,7 +28,7 @@ _UNAMBIGUOUS_FORMS: Final = tuple(
         rf"{_DAY}\.{_MONTH}\.{_YEAR}{_TIME}",
         rf"(?=\d\d\.\d\d){_DAY}\.{_MONTH}\.{_ANY_YEAR}{_TIME}",  # 1.2.10 is a version
         rf"{_DAY}[- /]?{_MONTH_NAME}[- /]?{_ANY_YEAR}{_TIME}",
-        rf"{_MONTH_NAME} {_DAY},? {_YEAR}{_TIME}",
+        rf"{_MONTH_NAME}[- /]{_DAY},?[- /]{_YEAR}{_TIME}",
         rf"{_YEAR}[-/M]{_MONTH}",
         rf"{_MONTH}[-/]{_YEAR}",
         rf"{_MONTH_NAME}[- /]{_YEAR}",
