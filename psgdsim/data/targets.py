@@ -133,7 +133,7 @@ def unlikely_classes(values: Sequence[float], sizes: Iterable[int], remedy: str)
     if are_unlikely:
         yield (
             f"{_describe_numbers(values)}, which look like quantities, but the model classifies: choose a model for "
-            f"numbers, such as `loss: squared_error` or a module with predict='number', or {remedy}"
+            f"numbers (predict='number' for your module, `loss: squared_error` for a built-in model), or {remedy}"
         )
 
 

@@ -208,7 +208,7 @@ def test_regression_and_custom_loss_gradients_match_their_formulas(torch):
 @pytest.mark.parametrize(
     ("make", "message"),
     [
-        (lambda nn: nn.Linear(3, 7), "expected outputs of shape (2,) for a sample of this data; got (7,)"),
+        (lambda nn: nn.Linear(3, 7), "shape (2,) for a sample of this data, whose labels count from 0 to 1; got (7,)"),
         (lambda nn: nn.Linear(4, 2), "RuntimeError: mat1 and mat2 shapes cannot be multiplied"),
         (lambda nn: nn.Linear(3, 2).double(), "its parameter 'weight' has torch.float64: expected float32"),
         (lambda nn: nn.Linear(3, 2).requires_grad_(False), "it has no parameters to train"),

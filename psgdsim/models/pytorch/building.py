@@ -171,7 +171,7 @@ def _describe_targets(problem: ModelContext) -> str:
     if problem.targets.dtype.kind == "f":
         return ", whose targets are numbers (classes need integer labels)"
     if not names:
-        return ""
+        return f", whose labels count from 0 to {problem.num_outputs - 1}" if problem.targets.ndim == 1 else ""
     are_indices = names == list(map(str, range(len(names))))  # of which some may not occur
     return f", whose largest label is {names[-1]}" if are_indices else f" with the classes {format_list(names)}"
 
