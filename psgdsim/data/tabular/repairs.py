@@ -122,9 +122,13 @@ def _numbers_the_rows(column: ColumnEncoder, cells: np.ndarray, *, is_first: boo
 
 
 def refuse_doubtful_targets(table: EncodedTable, request: TableRequest, marks: Mapping[str, int]) -> None:
-    """Refuse to drop rows whose target is infinite, or one of the counted `marks` that may be a class."""
+    """Refuse dates as a guessed target, and to drop rows whose target is infinite, or a mark that may be a class."""
     target, source = table.target, table.source
     name = format_value(target.name)
+    if target.kind == "date" and not request.target:
+        source.refuse(
+            f"{table.path}: the target would be the dates in {name}: name the column to predict in data.target"
+        )
     if num := source.dropped.get(f"an infinite value in the column {name}"):
         source.refuse(f"{table.path}: {name}: expected finite numbers; got {num:,} infinite: mend those rows")
     if target.kind != "text" or request.classes:

@@ -72,6 +72,8 @@ def choose_samples(
 def _sort_by_time(encoded: EncodedTable, rows: np.ndarray, sort_by: str | None) -> np.ndarray:
     """Return rows in chronological order if a time column shows that the file is ordered differently."""
     steps = _time_steps(encoded, rows, sort_by)
+    if not steps and sort_by is None:
+        _refuse_unread_times(encoded)
     rising = [column for column, deltas in steps.items() if not (deltas < 0).any()]
     if rising:
         encoded.source.time_column = max(rising, key=lambda column: np.count_nonzero(steps[column])).name
@@ -92,6 +94,19 @@ def _sort_by_time(encoded: EncodedTable, rows: np.ndarray, sort_by: str | None) 
     encoded.source.guesses.append(f"rows are sorted by {format_value(column.name)}, from early to late")
     tie_breaker = -rows if falling else rows
     return rows[np.lexsort((tie_breaker, -rows if num_missing else times, rows >= encoded.num_train))]
+
+
+def _refuse_unread_times(encoded: EncodedTable) -> None:
+    """Refuse a series whose times are left out and cannot be read, since it may begin with its latest row."""
+    columns = {column.name: column for column in encoded.columns}
+    for name in encoded.left_out:
+        column = columns.get(name)
+        is_unread = np.isnan(encoded.values(column)).all() if column else TIME_NAMES.fullmatch(name)
+        if is_unread:
+            encoded.source.refuse(
+                f"{encoded.path}: the order of the rows is unknown, as {format_value(name)} cannot be read: write its "
+                "dates as 2024-01-31, or `data.sort_by: false` if the file goes from early to late"
+            )
 
 
 def _time_steps(encoded: EncodedTable, rows: np.ndarray, sort_by: str | None) -> dict[ColumnEncoder, np.ndarray]:

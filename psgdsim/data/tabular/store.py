@@ -111,7 +111,9 @@ class ColumnEncoder:
             if time is None and piece.has_serial_dates:
                 time = dates.parse_serial(text)
             if time is None:
-                raise ValueError(f"expected a date as 2024-01-31; got {format_value(text)}")
+                is_ambiguous = self.date_order is None and dates.parse_timestamp(text, "day first") is not None
+                cause = ", whose day or month may be first" if is_ambiguous else ""
+                raise ValueError(f"expected a date as 2024-01-31; got {format_value(text)}{cause}")
             seconds[text] = time
         return np.array([seconds.get(text, math.nan) for text in texts], float)
 

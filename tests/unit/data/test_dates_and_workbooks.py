@@ -54,7 +54,7 @@ def test_dates(name, cells, expected, tmp_path):
 @pytest.mark.parametrize(
     ("cells", "message"),
     [
-        (["01/01/20", "01/02/20"], "expected a date as 2024-01-31; got '01/02/20'"),
+        (["01/01/20", "01/02/20"], "expected a date as 2024-01-31; got '01/02/20', whose day or month may be first"),
         (["20/01/30", "20/01/31", "20/02/01"], "expected years of four digits, as the day may be last"),
         (["2020-01-01", "7", "2020-01-03"], "expected a date as 2024-01-31; got '7'"),
     ],

@@ -259,6 +259,19 @@ def test_a_series_is_sorted_by_its_dates_or_refused():
     assert_refused("data.sort_by: 'year'", REGRESSION, window=2)
 
 
+@pytest.mark.parametrize(("title", "form"), [("month", "%m/%d/%y"), ("Date", "week %W of %Y")])
+def test_a_series_whose_dates_cannot_be_read_is_not_trained_backwards(title, form):
+    write(**{title: pd.date_range("1985-01-01", periods=NUM, freq="MS").strftime(form)[::-1]}, y=A)
+    assert_refused("the order of the rows is unknown", REGRESSION, window=2, leave_out=[title])
+    assert load(REGRESSION, window=2, leave_out=[title], sort_by=False).test_targets[-1] == np.float32(A[-1])
+
+
+def test_dates_are_the_target_only_by_name():
+    write(degrees=A, day=pd.date_range("2024-01-01", periods=NUM))
+    assert_refused("the target would be the dates in 'day'", REGRESSION)
+    assert load(REGRESSION, target="day").input_shape == (1,)
+
+
 # --- files ----------------------------------------------------------------------------------------------------
 
 
