@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import KW_ONLY, dataclass, replace
-from typing import Any, Literal, NamedTuple
+from typing import Any, Final, Literal, NamedTuple
 
 from psgdsim.base.io.model_metadata import ColumnScale
 from psgdsim.base.lazy import np
@@ -13,6 +13,8 @@ from psgdsim.base.types import Array, Key, TorchSampleReader
 from psgdsim.data.other_names import DATASET_NAMES, PARTITION_NAMES
 from psgdsim.data.site_rows import SiteSamples
 from psgdsim.data.source import DataProvenance
+
+BYTES_ADVICE: Final = "let the Dataset return `x.long()` for the values as they are, or `x / 255` for 0 to 1"
 
 
 @dataclass(frozen=True)
@@ -108,6 +110,11 @@ class Dataset:
     def input_shape(self) -> tuple[int, ...]:
         """The shape of one input sample."""
         return self.train_inputs.shape[1:]
+
+
+def has_scaled_bytes(dataset: Dataset) -> bool:
+    """Whether the inputs are the `uint8` images of a PyTorch `Dataset`, divided by 255."""
+    return dataset.reader is not None and dataset.pixel_unit == 255
 
 
 class Known(NamedTuple):

@@ -297,6 +297,7 @@ class PreparedModelInfo:
         formats_with_units: the formats whose models undo the scale of the data's target.
         server_rule: the user's code that replaces a federated server's mean.
         optional_parameters: `() -> names` of the trained parameters that may get no gradient in a step.
+        takes_integers: `() -> whether` the module would also run on integer inputs.
         reads_state: whether PyTorch's training may read the state, which is then more than running means.
         origins: the initial values of large integer buffers, by the names of the state arrays that have their changes.
         gets_channels_first: whether the module gets images as `(samples, channels, height, width)`.
@@ -330,6 +331,7 @@ class PreparedModelInfo:
     gets_channels_first: bool = False
     gives_probabilities: bool = False
     vocabulary: PretrainedVocabulary | None = None
+    takes_integers: Callable[[], bool] | None = None
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -291,6 +291,22 @@ class ScalingItself(nn.Sequential):
         return super().forward(images / 255)
 
 
+def test_the_bytes_of_a_dataset_are_never_scaled_twice():
+    def train_on(make, images):
+        pairs = list(zip(images, Y, strict=True))
+        data = psgdsim.data.from_torch(pairs, pairs)
+        return psgdsim.run(small_scenario(world_size=2), model=from_torch(make), data=data, quiet=True)
+
+    images = torch.tensor(BYTES).permute(0, 3, 1, 2)
+    with pytest.raises(PsgdsimError, match="may scale them itself"):
+        train_on(lambda: ScalingItself(*convolution()), images)
+    with pytest.raises(PsgdsimError, match=r"x\.long\(\)"):
+        train_on(embedding, images[:, 0, :1, :3])
+    advised, scaled = train_on(lambda: ScalingItself(*convolution()), images.long()), train_on(convolution, images)
+    assert advised.summary["final"] == pytest.approx(scaled.summary["final"], rel=1e-4)
+    assert_run_loss(advised, advised.module()(images.long()), Y)
+
+
 @pytest.mark.parametrize("images", [BYTES[..., 0], BYTES[..., 0].astype(float), BYTES], ids=["grey", "floats", "last"])
 def test_a_module_that_scales_bytes_itself_gets_them_unscaled(images):
     moved = images[:, None] if images.ndim == 3 else images.transpose(0, 3, 1, 2)

@@ -301,6 +301,10 @@ def _prepared_info(network: TorchNetwork, host: HostExecutor) -> PreparedModelIn
         with device_context():
             return trial_passes.optional_parameters(network)
 
+    def takes_integers() -> bool:
+        with device_context():
+            return trial_passes.takes_integers(network)
+
     trained, total = (sum(param.numel() for param in group.values()) for group in (network.trained, network.parameters))
     notes = (*network.notes, _device_line(network, host))
     writers = {name: writer(write) for name, write in network.writers().items()}
@@ -318,6 +322,7 @@ def _prepared_info(network: TorchNetwork, host: HostExecutor) -> PreparedModelIn
         origins={name: to_numpy(origin) for name, origin in network.origins.items()},
         formats_with_units=network.formats_with_units,
         optional_parameters=optional_parameters,
+        takes_integers=takes_integers,
         vocabulary=_pretrained_vocabulary(network.module),
     )
 

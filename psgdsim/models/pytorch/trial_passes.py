@@ -49,6 +49,14 @@ def reads_own_buffers(network: TorchNetwork) -> bool:
         return not np.allclose(result(), result(), equal_nan=True)
 
 
+def takes_integers(network: TorchNetwork) -> bool:
+    """Return whether the module runs on integers, which it then converts itself."""
+    with torch_scope(0, network.device), network.use_tensors({}), torch.no_grad(), contextlib.suppress(Exception):
+        network.probe_inputs(to_tensor(network.problem.inputs).long())
+        return True
+    return False
+
+
 def embeds_scaled_columns(network: TorchNetwork) -> bool:
     """Return whether a table's scaled numbers are truncated to the indices of an embedding, which merges most codes."""
     scale = network.problem.input_scale

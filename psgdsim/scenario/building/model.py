@@ -13,7 +13,7 @@ from psgdsim.base.errors import ScenarioError, value_errors_as
 from psgdsim.base.io.model_metadata import ModelMetadata
 from psgdsim.base.lazy import jax, np
 from psgdsim.data.array_samples import mean_answer_length
-from psgdsim.data.base import Dataset, Partition
+from psgdsim.data.base import BYTES_ADVICE, Dataset, Partition, has_scaled_bytes
 from psgdsim.data.blocks.partition import by_group, per_worker
 from psgdsim.data.language.tokenizer_files import load_tokenizer
 from psgdsim.data.language.tokens import Vocabulary
@@ -124,6 +124,8 @@ def build_model(scenario: Scenario, dataset: Dataset) -> Model:
                 "a module gets a table as floats: words one-hot, and numbers scaled (data.standardize); a sample of "
                 f"this one has the shape {dataset.input_shape}"
             )
+        if has_scaled_bytes(dataset):
+            refusal.add_note(f"a module gets uint8 images as floats from 0 to 1; {BYTES_ADVICE}")
         raise refusal from None
 
 

@@ -10,7 +10,7 @@ from psgdsim.base.lazy import jax, np
 from psgdsim.base.user_code.content_hash import factory_digest
 from psgdsim.base.user_code.functions import code_names
 from psgdsim.core.task import Task
-from psgdsim.data.base import Dataset
+from psgdsim.data.base import BYTES_ADVICE, Dataset, has_scaled_bytes
 from psgdsim.data.blocks.stream_order import StreamDataset
 from psgdsim.data.targets import class_problems
 from psgdsim.models.base import split_state
@@ -36,6 +36,7 @@ def _problems(scenario: Scenario, strategy: Strategy, task: Task) -> Iterator[st
     yield from (f"model: {reason}" for reason in task.model.setup.refusals)
     yield from (f"data: {reason}" for reason in data_problems(scenario, task.dataset))
     yield from missing_tokenizer(scenario, task)
+    yield from _bytes_scaled_twice(task)
     yield from _clients_without_a_batch(scenario, strategy, task)
     yield from _short_micro_batches(task)
     yield from _streams_of_unknown_sizes(strategy, task)
@@ -51,6 +52,18 @@ def data_problems(scenario: Scenario, dataset: Dataset) -> Iterator[str]:
         yield from dataset.source.refusals
     if not scenario.data.parameters.get("classes"):
         yield from class_problems(dataset, has_own_loss=predicted_kind(scenario.model.build()) == "own")
+
+
+def _bytes_scaled_twice(task: Task) -> Iterator[str]:
+    if not (has_scaled_bytes(task.dataset) and task.model.facts.takes_arrays):
+        return
+    prepared = task.model.setup.prepared
+    # jax converts integers without being asked, so only PyTorch can show that a module needs floats.
+    if prepared is None or prepared.takes_integers is None or prepared.takes_integers():
+        yield (
+            "data: the Dataset's uint8 images would be divided by 255, but the module takes integers, and may scale "
+            f"them itself: {BYTES_ADVICE}"
+        )
 
 
 def _clients_without_a_batch(scenario: Scenario, strategy: Strategy, task: Task) -> Iterator[str]:
