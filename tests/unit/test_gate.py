@@ -10,6 +10,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
+from draws.combinations import MANY_WORKERS, draw
 from gate import combinations, durations, plugin, results, schedule
 from gate.durations import Durations, digests_in, source_digest
 from gate.measurements import Measurement, Run, Tree
@@ -140,6 +141,14 @@ def test_each_tree_gets_its_own_combinations():
     assert combinations.seeds(None, SEEDS[0]) == drawn[: combinations.NUM_DRAWN]
     assert combinations.seeds(None, None) == [0, 1, 2, 3, 4, 5]
     assert combinations.seeds("7..9", "0") == [7, 8]
+
+
+def test_no_gate_draws_many_workers():
+    def world_sizes(seeds):
+        return {draw(seed, fits=lambda _: True)["world_size"] for seed in seeds}
+
+    in_gates = [seed for tree in SEEDS for seed in combinations.seeds(None, tree)]
+    assert world_sizes(combinations.seeds("80", None)) - world_sizes(in_gates) == {MANY_WORKERS}
 
 
 def test_the_id_of_a_combination_repeats_it():

@@ -441,6 +441,11 @@ class Draw:
         return self.scenario
 
 
+def has_many_workers(seed: int) -> bool:
+    """Return whether a seed's scenario has `MANY_WORKERS`, without drawing its other keys."""
+    return Draw(seed, is_valid).scenario["world_size"] == MANY_WORKERS
+
+
 def draw(seed: int, fits: Callable[[dict[str, Any]], bool] = is_accepted) -> dict[str, Any]:
     """Return a scenario with two workers or more, by default one that `psgdsim check` accepts."""
     return Draw(seed, fits).whole()

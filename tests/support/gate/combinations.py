@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Iterable
+from itertools import count, filterfalse, islice
 
 import pytest
 
@@ -11,8 +12,8 @@ from gate.durations import split
 
 FIXTURE = "combination"
 FIXED_SEEDS = range(6)
-NUM_DRAWN = 4
-"""The seeds of one gate; they take 10 s each on average."""
+NUM_DRAWN = 2
+"""The seeds of one gate; each takes up to a minute or two, which the tests of changed code then lack."""
 
 REAL_FIXTURE = "real_combination"
 REAL_SPAN = "2"
@@ -45,5 +46,9 @@ def seeds(span: str | None, gate_seed: str | None) -> list[int]:
         return list(range(int(first or 0), int(end)))
     if gate_seed is None:
         return list(FIXED_SEEDS)
-    digests = [hashlib.sha256(f"{gate_seed} {number}".encode()).digest() for number in range(NUM_DRAWN)]
-    return [int.from_bytes(digest[:4]) for digest in digests]
+    from draws.combinations import has_many_workers  # takes two seconds, which no other run of pytest should pay
+
+    digests = (hashlib.sha256(f"{gate_seed} {number}".encode()).digest() for number in count())
+    candidates = (int.from_bytes(digest[:4]) for digest in digests)
+    # With many workers, one draw in four takes longer than a test may, and its keys do not tell which.
+    return list(islice(filterfalse(has_many_workers, candidates), NUM_DRAWN))
