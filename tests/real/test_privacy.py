@@ -114,15 +114,15 @@ def test_a_restart_counts_its_rounds_and_leaves_no_time():
     assert (run.summary["time_s"], "restarts" in run.summary, np.isnan(run.evals["time"]).all()) == (None, False, True)
 
 
-@pytest.mark.parametrize("signum", [signal.SIGINT, signal.SIGKILL], ids=["Ctrl-C", "kill"])
-def test_an_interrupted_run_saves_its_last_round_without_measurements(signum):
+@pytest.mark.parametrize("stop", ["SIGINT", "SIGKILL"], ids=["Ctrl-C", "kill"])
+def test_an_interrupted_run_saves_its_last_round_without_measurements(stop):
     keys = {"max_steps": 10**5, "checkpoint": {"every": "50 steps"}, **PATIENT}
     Path("study.json").write_text(json.dumps(private_study(write_patients(Path("rows.csv")), world_size=2, **keys)))
     folder, command = Path("run"), [sys.executable, "-m", "psgdsim", "run", "study.json", "--mode", "real"]
     with subprocess.Popen([*command, "--out", folder]) as process:
         while process.poll() is None and not run_checkpoints.saved_steps(folder):
             time.sleep(0.05)
-        process.send_signal(signum)
+        process.send_signal(signal.Signals[stop])
     state, reached = last_steps.merge_into_checkpoint(folder, last_checkpoint(folder))
     assert state.step >= max(50, reached)
     [log] = [rank["log"] for rank in state.ranks.values()]
