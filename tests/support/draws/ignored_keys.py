@@ -52,6 +52,7 @@ SITUATIONS: list[dict[str, Any]] = [
     {"world_size": 8, "compute": {"kind": "fixed_slow_set", "time": "1 ms", "delay": "50 ms", "ranks": [1]}},
     *({"timed_as": LARGE, "world_size": size, **CRASH} for size in (4, 6, 12)),  # the loss of a group
     {"timed_as": LARGE | {"parameters": 1_000_003}},  # a sparse message of several chunks
+    {"data": PROBLEM["data"] | {"partition": {"kind": "quantity_skew", "alpha": 1.0}}},  # workers of unequal weight
 ]
 VALUES: dict[str, list[Any]] = {
     "boolean": [False, True],
@@ -74,7 +75,7 @@ OF_SCENARIO: dict[str, list[Any]] = {
 """The keys outside the strategy that are tried too."""
 
 
-THRESHOLDS = {"strategy.history", "strategy.max_lead", "strategy.max_staleness", "strategy.xi"}
+THRESHOLDS = {f"strategy.{key}" for key in ("history", "max_lead", "max_staleness", "min_clients", "rounding", "xi")}
 """Keys that decide only near a limit, which these short runs need not reach; their strategies' tests reach it."""
 
 OUT_OF_REACH = {
