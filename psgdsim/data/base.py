@@ -14,7 +14,10 @@ from psgdsim.data.other_names import DATASET_NAMES, PARTITION_NAMES
 from psgdsim.data.site_rows import SiteSamples
 from psgdsim.data.source import DataProvenance
 
-BYTES_ADVICE: Final = "let the Dataset return `x.long()` for the values as they are, or `x / 255` for 0 to 1"
+BYTES_ADVICE: Final = (
+    "let the Dataset return `x.float()` if the module divides by 255, `x / 255` if it expects values from 0 to 1, or "
+    "`x.long()` for an embedding"
+)
 
 
 @dataclass(frozen=True)

@@ -168,6 +168,16 @@ def test_each_row_of_a_series_is_predicted_from_the_earlier_rows_of_its_group():
     assert 0.5 * np.mean((errors / spread) ** 2) == pytest.approx(run.summary["final"]["test_loss"], rel=1e-3)
 
 
+@pytest.mark.parametrize("step", [1, -1], ids=["oldest first", "newest first"])
+def test_rows_with_equal_or_missing_times_have_the_order_of_the_run(step):
+    quarters = np.arange(NUM)[::step]
+    years = np.where(np.arange(NUM) == NUM - 9, np.nan, 1990 + quarters // 4)
+    frame = pd.DataFrame({"year": years, "quarter": quarters % 4, "sales": np.sin(quarters)})
+    run = train(from_torch(flat(9, 1), "number"), frame, "sales", window=3)
+    errors = (run.module()(frame[NUM_TRAIN:])[:, 0].detach().numpy() - frame["sales"][NUM_TRAIN:]).dropna()
+    assert 0.5 * np.mean(errors**2) == pytest.approx(run.summary["final"]["test_loss"], rel=1e-3)
+
+
 def test_a_prediction_does_not_depend_on_its_batch_and_an_export_takes_the_same_bytes():
     dark = np.where(np.arange(NUM)[:, None, None, None] % 2, BYTES, BYTES // 200).astype("uint8")
     model = from_torch(convolution)
@@ -291,6 +301,11 @@ class ScalingItself(nn.Sequential):
         return super().forward(images / 255)
 
 
+class Resizing(ScalingItself):
+    def forward(self, images):
+        return super().forward(F.interpolate(images, images.shape[2:], mode="bilinear"))
+
+
 def test_the_bytes_of_a_dataset_are_never_scaled_twice():
     def train_on(make, images):
         pairs = list(zip(images, Y, strict=True))
@@ -300,11 +315,13 @@ def test_the_bytes_of_a_dataset_are_never_scaled_twice():
     images = torch.tensor(BYTES).permute(0, 3, 1, 2)
     with pytest.raises(PsgdsimError, match="may scale them itself"):
         train_on(lambda: ScalingItself(*convolution()), images)
+    with pytest.raises(PsgdsimError, match="may scale them itself"):
+        train_on(lambda: Resizing(*convolution()), images)
     with pytest.raises(PsgdsimError, match=r"x\.long\(\)"):
         train_on(embedding, images[:, 0, :1, :3])
-    advised, scaled = train_on(lambda: ScalingItself(*convolution()), images.long()), train_on(convolution, images)
+    advised, scaled = train_on(lambda: Resizing(*convolution()), images.float()), train_on(convolution, images)
     assert advised.summary["final"] == pytest.approx(scaled.summary["final"], rel=1e-4)
-    assert_run_loss(advised, advised.module()(images.long()), Y)
+    assert_run_loss(advised, advised.module()(images.float()), Y)
 
 
 @pytest.mark.parametrize("images", [BYTES[..., 0], BYTES[..., 0].astype(float), BYTES], ids=["grey", "floats", "last"])

@@ -34,7 +34,7 @@ def from_torch(
 
     A PyTorch model with `loss=` gets each batch as from a `DataLoader`. Any other model needs `(input, target)` pairs,
     and gets `uint8` images scaled to [0, 1]; a jax model gets tensors `(channels, height, width)` with channels last.
-    For a module of yours that may scale such images itself, the `Dataset` must convert them.
+    If your module divides such images by 255 itself, let the `Dataset` return `x.float()`.
 
     Streams need a PyTorch model. A stream may be endless, and a finite stream restarts. Each worker gets the batches
     that a plain loop over the worker's stream gets, with separate global generators per worker. A stream is opened

@@ -92,7 +92,7 @@ class FrameEncoder:
             groups = np.nan_to_num(self._encode(chunk, series.group, "text"), nan=-1)
         time = next((name for name in (series.time, UNNAMED_INDEX) if name in chunk.columns), None)
         times = np.zeros(len(has_target)) if series.time is None or time is None else self._encode(chunk, time, None)
-        order = np.lexsort((times, groups))
+        order = _chronological(times, groups)
         usable = order[has_target[order]]
         num_before = np.cumsum(has_target[order]) - has_target[order]
         places = num_before[:, None] + np.arange(-series.window, 0)
@@ -116,6 +116,18 @@ class FrameEncoder:
         words, indices = np.unique(np.array(as_texts(chunk.columns[column.name]), str), return_inverse=True)
         places = np.array(places_among(words.tolist(), column.words, None))[indices]  # an unknown word has no category
         return {name: (places == place).astype(float) for place, name in enumerate(column.input_names)}
+
+
+def _chronological(times: np.ndarray, groups: np.ndarray) -> np.ndarray:
+    """Return the rows by group and time. As in a run, sorted rows also give the order of equal and missing times."""
+    forwards = np.argsort(groups, kind="stable")
+    dated = forwards[np.isfinite(times[forwards])]
+    deltas = np.diff(times[dated])[np.diff(groups[dated]) == 0]
+    if (deltas >= 0).all():
+        return forwards
+    if (deltas <= 0).all():
+        return np.lexsort((-np.arange(len(times)), groups))
+    return np.lexsort((times, groups))
 
 
 def _require_column(chunk: TableChunk, name: str) -> None:

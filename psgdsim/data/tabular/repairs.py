@@ -27,6 +27,7 @@ _IDENTIFIER_TITLE: Final = re.compile(
     r"(?i:(.*[ _.-])?id|index|level_0|unnamed: 0|#|((row|sl|sr|s|serial|record|case)[ _.]*)?(no|nr)\.?"
     r"|(row|serial|record|case)[ _.]*(id|index|num|number))|.*[a-z](Id|ID)"
 )
+_DATE_TITLE: Final = re.compile(r"date|datetime|timestamp", re.IGNORECASE)
 _MEASURED_TITLE: Final = re.compile(
     rf"{TIME_NAMES.pattern}|[a-hj-mo-z]_?\d*|(second|minute|hour|day|week|month|quarter|step|period)s?", re.IGNORECASE
 )
@@ -121,11 +122,17 @@ def _numbers_the_rows(column: ColumnEncoder, cells: np.ndarray, *, is_first: boo
     return bool(values[0] in (0, 1) and np.mean(np.diff(values) == 1) >= _NEARLY_ALL)
 
 
+def _has_dates(column: ColumnEncoder, *, is_series: bool) -> bool:
+    """Whether a column has dates, also as numbers such as 20240131; outside a series, `time` may be a duration."""
+    titles = TIME_NAMES if is_series else _DATE_TITLE
+    return column.kind == "date" or (column.kind == "number" and bool(titles.fullmatch(column.name)))
+
+
 def refuse_doubtful_targets(table: EncodedTable, request: TableRequest, marks: Mapping[str, int]) -> None:
     """Refuse dates as a guessed target, and to drop rows whose target is infinite, or a mark that may be a class."""
     target, source = table.target, table.source
     name = format_value(target.name)
-    if target.kind == "date" and not request.target:
+    if not request.target and _has_dates(target, is_series=request.is_series):
         source.refuse(
             f"{table.path}: the target would be the dates in {name}: name the column to predict in data.target"
         )

@@ -51,9 +51,11 @@ def reads_own_buffers(network: TorchNetwork) -> bool:
 
 def takes_integers(network: TorchNetwork) -> bool:
     """Return whether the module runs on integers, which it then converts itself."""
-    with torch_scope(0, network.device), network.use_tensors({}), torch.no_grad(), contextlib.suppress(Exception):
-        network.probe_inputs(to_tensor(network.problem.inputs).long())
-        return True
+    network.set_mode(is_training=False)
+    for dtype in (torch.uint8, torch.int64):  # `interpolate` takes only the first, an embedding only the second
+        with torch_scope(0, network.device), network.use_tensors({}), torch.no_grad(), contextlib.suppress(Exception):
+            network.forward(to_tensor(network.problem.inputs).to(network.device, dtype))
+            return True
     return False
 
 

@@ -61,8 +61,8 @@ def _bytes_scaled_twice(task: Task) -> Iterator[str]:
     # jax converts integers without being asked, so only PyTorch can show that a module needs floats.
     if prepared is None or prepared.takes_integers is None or prepared.takes_integers():
         yield (
-            "data: the Dataset's uint8 images would be divided by 255, but the module takes integers, and may scale "
-            f"them itself: {BYTES_ADVICE}"
+            "data: the Dataset's uint8 images would be divided by 255, but the module may scale them itself: "
+            f"{BYTES_ADVICE}"
         )
 
 

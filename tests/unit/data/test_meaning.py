@@ -272,6 +272,14 @@ def test_dates_are_the_target_only_by_name():
     assert load(REGRESSION, target="day").input_shape == (1,)
 
 
+def test_dates_as_numbers_are_no_guessed_target_but_a_duration_is():
+    write(degrees=A, Date=pd.date_range("2024-01-01", periods=NUM).strftime("%Y%m%d"))
+    assert_refused("the target would be the dates in 'Date'", REGRESSION)
+    write(degrees=A, time=np.arange(NUM) / 2)
+    assert_refused("the target would be the dates in 'time'", REGRESSION, window=2)
+    assert load(REGRESSION).input_shape == (1,)
+
+
 # --- files ----------------------------------------------------------------------------------------------------
 
 
