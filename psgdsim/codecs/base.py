@@ -35,6 +35,7 @@ from psgdsim.base.parts.registry import PartRegistry
 from psgdsim.base.types import Payload, PyTree
 from psgdsim.base.user_code.origins import remembers_call
 from psgdsim.codecs.empty import passing_empty
+from psgdsim.codecs.in_numpy import ravel, takes_numpy, taking_numpy
 from psgdsim.codecs.other_names import CODEC_ALIASES
 
 State = Any
@@ -262,7 +263,7 @@ def leafwise(codec: Codec) -> Codec:
     Returns:
         A codec that takes pytrees; payload and state are lists in the order of the leaves.
     """
-    codec = passing_empty(codec)
+    inner, codec = codec, passing_empty(codec)
 
     def init(like: PyTree) -> State:
         return [codec.init(leaf) for leaf in jax.tree.leaves(like)]
@@ -277,7 +278,7 @@ def leafwise(codec: Codec) -> Codec:
         decoded = [codec.decode(payload[i], state[i], leaf) for i, leaf in enumerate(leaves)]
         return jax.tree.unflatten(structure, [leaf for leaf, _ in decoded]), [after for _, after in decoded]
 
-    return Codec(
+    of_trees = Codec(
         init,
         encode,
         decode,
@@ -291,6 +292,7 @@ def leafwise(codec: Codec) -> Codec:
         facts=codec.facts,
         is_on_host=codec.is_on_host,
     )
+    return taking_numpy(of_trees, like=inner)
 
 
 def _each_leaf(function: Callable[[Payload, PyTree], Payload] | None) -> Callable[[Payload, PyTree], Payload] | None:
@@ -342,20 +344,21 @@ def flat(codec: Codec) -> Codec:
     Returns:
         A codec that takes pytrees whose leaves share one dtype, concatenated in the order of the leaves.
     """
-    codec = passing_empty(codec)
+    inner, codec = codec, passing_empty(codec)
+    in_numpy = takes_numpy(inner)
 
     def init(like: PyTree) -> State:
-        return codec.init(flatten_util.ravel_pytree(like)[0])
+        return codec.init(ravel(like, in_numpy=in_numpy)[0])
 
     def encode(update: PyTree, state: State, key: jax.Array) -> tuple[Payload, State]:
-        return codec.encode(flatten_util.ravel_pytree(update)[0], state, key)
+        return codec.encode(ravel(update, in_numpy=in_numpy)[0], state, key)
 
     def decode(payload: Payload, state: State, like: PyTree) -> tuple[PyTree, State]:
-        vector, unravel = flatten_util.ravel_pytree(like)
+        vector, unravel = ravel(like, in_numpy=in_numpy)
         decoded, state = codec.decode(payload, state, vector)
         return unravel(decoded), state
 
-    return Codec(
+    of_trees = Codec(
         init,
         encode,
         decode,
@@ -367,6 +370,7 @@ def flat(codec: Codec) -> Codec:
         facts=codec.facts,
         is_on_host=codec.is_on_host,
     )
+    return taking_numpy(of_trees, like=inner)
 
 
 def _as_vector(function: Callable[[Payload, PyTree], Payload] | None) -> Callable[[Payload, PyTree], Payload] | None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import sys
 import zlib
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 from functools import cached_property
 from typing import Any, Final, Literal
 
@@ -17,12 +17,15 @@ from psgdsim.base.arrays import trees
 from psgdsim.base.arrays.tensors import is_tensor, tensor_copy, to_numpy
 from psgdsim.base.errors import CodecError, error_location
 from psgdsim.base.lazy import jax, jnp, np
+from psgdsim.base.randomness.factory_rng import seeded_if_imported
 from psgdsim.base.state.serialiser import UnsavableValueError
 from psgdsim.base.state.snapshots import ObjectSnapshotter
 from psgdsim.base.types import Array, Key, Payload, PyTree
 from psgdsim.base.user_code.origins import remembers_call
 from psgdsim.base.user_code.reach import StatefulAdapter
+from psgdsim.base.xla.host_arrays import fetch
 from psgdsim.codecs.base import Codec
+from psgdsim.codecs.in_numpy import taking_numpy
 
 REQUIRED_METHODS: Final = "encode(self, update) and decode(self, payload, like)"
 
@@ -42,8 +45,8 @@ def on_host(make: Callable[[], Any], *, arrays: Literal["numpy", "torch"] = "num
     message draw the same numbers in `decode`, and all objects draw the same in `__init__`.
 
     Attributes may hold numbers, text, arrays, tensors, seeded generators, and containers of these. Create other
-    objects, such as a module and its optimizer, in `__init__`. A call takes about a millisecond and copies the
-    attributes, so keep large constants in a global variable.
+    objects, such as a module and its optimizer, in `__init__`. Each call copies the attributes, so keep large
+    constants in a global variable.
 
     Wire size: that of the payload, which may differ from message to message.
 
@@ -74,7 +77,7 @@ def on_host(make: Callable[[], Any], *, arrays: Literal["numpy", "torch"] = "num
     if arrays not in ("numpy", "torch"):
         raise CodecError(f"on_host: arrays: expected 'numpy' or 'torch'; got {arrays!r}")
     adapter = HostFunctions(make, is_torch=arrays == "torch")
-    return Codec(adapter.init, adapter.encode, adapter.decode, is_ragged=True, is_on_host=True)
+    return taking_numpy(Codec(adapter.init, adapter.encode, adapter.decode, is_ragged=True, is_on_host=True))
 
 
 class HostFunctions(StatefulAdapter):
@@ -109,17 +112,19 @@ class HostFunctions(StatefulAdapter):
     def encode(self, update: PyTree, state: Array, key: Key) -> tuple[Payload, Array]:
         """Encode an update, with generators that are seeded from the key."""
         update_copy = self._copy_for_user(update)
-        seed = int.from_bytes(_concrete_array(jax.random.key_data(key)).tobytes(), "little")
+        key_data = key if type(key) is np.ndarray else _concrete_array(jax.random.key_data(key))
+        seed = int.from_bytes(key_data.tobytes(), "little")
         return self._call("encode", state, seed, _to_wire_types, update_copy)
 
     def decode(self, payload: Payload, state: Array, like: PyTree) -> tuple[PyTree, Array]:
         """Decode a payload, with generators that are seeded from the payload's checksum."""
         zeros = jax.tree.map(lambda leaf: np.zeros(leaf.shape, leaf.dtype), like)
-        args = self._copy_for_user(payload), self._copy_for_user(zeros)
+        args = self._copy_for_user((payload, zeros))
         update, state = self._call(
             "decode", state, _checksum(payload), lambda result: _conform_update(result, like), *args
         )
-        return jax.tree.map(jnp.asarray, update), state
+        is_in_numpy = all(type(leaf) is np.ndarray for leaf in jax.tree.leaves(like))
+        return jax.tree.map(_read_only if is_in_numpy else jnp.asarray, update), state
 
     def _call(self, name: str, state: Array, seed: int, convert: Callable[[Any], Any], *args: Any) -> tuple[Any, Any]:
         (instance, snapshots), before = self._instance_and_snapshots, _concrete_array(state)
@@ -135,18 +140,19 @@ class HostFunctions(StatefulAdapter):
         return jax.tree.map(lambda leaf: copy_leaf(leaf) if hasattr(leaf, "dtype") else leaf, tree)
 
 
+def _read_only(array: Array) -> Array:
+    """Return an array that the receivers of a message can share."""
+    array.flags.writeable = False
+    return array
+
+
 @contextmanager
 def _user_call_scope(name: str, seed: int) -> Iterator[None]:
     """Run a user's method alone, with the same random numbers and rounding in every process.
 
     jax's arrays must have been read before: their computation may wait for the generators.
     """
-    from psgdsim.base.randomness.factory_rng import seeded_if_imported
-
-    with seeded_if_imported(seed, "codec"), ExitStack() as stack:
-        if (torch := sys.modules.get("torch")) is not None:
-            stack.callback(torch.set_num_threads, torch.get_num_threads())
-            torch.set_num_threads(1)
+    with seeded_if_imported(seed, "codec"), _one_torch_thread():
         try:
             yield
         except (CodecError, UnsavableValueError) as error:
@@ -154,6 +160,19 @@ def _user_call_scope(name: str, seed: int) -> Iterator[None]:
         except Exception as error:  # user code may raise anything
             message = f"{type(error).__name__}: {error}".splitlines()[0]
             raise CodecError(f"{name} fails: {message}{error_location(error)}") from error
+
+
+@contextmanager
+def _one_torch_thread() -> Iterator[None]:
+    torch: Any = sys.modules.get("torch")
+    if torch is None or (num_threads := torch.get_num_threads()) == 1:
+        yield
+        return
+    torch.set_num_threads(1)
+    try:
+        yield
+    finally:
+        torch.set_num_threads(num_threads)
 
 
 def _concrete_array(array: Array) -> Any:
@@ -194,6 +213,8 @@ def _to_wire_types(value: Any) -> Payload:
 
 def _conform_update(update: Any, like: PyTree) -> Any:
     """Return a copy of a decoded update in the dtypes of `like`; numpy often computes in float64."""
+    if type(update) is type(like) is np.ndarray and update.shape == like.shape:  # the usual case needs no names
+        return np.array(update, like.dtype)
     decoded = jax.tree.map(lambda leaf: np.asarray(to_numpy(leaf) if is_tensor(leaf) else leaf), update)
     actual, expected = ({name: list(leaf.shape) for name, leaf in trees.named_leaves(tree)} for tree in (decoded, like))
     if actual != expected:
@@ -202,17 +223,19 @@ def _conform_update(update: Any, like: PyTree) -> Any:
     return trees.map_named(lambda name, leaf: np.array(arrays[name], leaf.dtype), like)
 
 
-def uncompiled(function: Callable[..., Any]) -> Callable[..., Any]:
+def uncompiled(function: Callable[..., Any], *, in_numpy: bool = False) -> Callable[..., Any]:
     """Return a function of a codec that `is_on_host`, ready to be called in place of a compiled function.
 
     The codecs around and beside the host codec get jax arrays, as in compiled code. Arrays of 64
-    bits stay numpy's, because jax would truncate them to 32 bits.
+    bits stay numpy's, because jax would truncate them to 32 bits. `in_numpy` is for a codec that `takes_numpy`.
     """
 
-    def to_device(leaf: Any) -> Any:
+    def convert(leaf: Any) -> Any:
+        if isinstance(leaf, np.ndarray):
+            stays = in_numpy or jax.dtypes.canonicalize_dtype(leaf.dtype) != leaf.dtype
+            return leaf if stays else jax.device_put(leaf)
         if isinstance(leaf, jax.core.Tracer):
             raise CodecError("a codec on the host needs values; this strategy or engine has only shapes")
-        is_narrow = isinstance(leaf, np.ndarray) and jax.dtypes.canonicalize_dtype(leaf.dtype) == leaf.dtype
-        return jax.device_put(leaf) if is_narrow else leaf
+        return fetch(leaf) if in_numpy and isinstance(leaf, jax.Array) else leaf
 
-    return lambda *arguments: function(*jax.tree.map(to_device, arguments))
+    return lambda *arguments: function(*jax.tree.map(convert, arguments))

@@ -13,9 +13,11 @@ from psgdsim.base.arrays import trees
 from psgdsim.base.errors import CodecError
 from psgdsim.base.lazy import jax, jnp, np
 from psgdsim.base.types import Key, Payload, PyTree
-from psgdsim.base.xla.jit import cached_jit
+from psgdsim.base.xla.host_arrays import fetch
+from psgdsim.base.xla.jit import cached_jit, lazy_jit
 from psgdsim.codecs.base import Codec
 from psgdsim.codecs.host import uncompiled
+from psgdsim.codecs.in_numpy import takes_numpy
 from psgdsim.codecs.shapes import payload_shapes
 from psgdsim.core.codec_times import TimedFunction
 from psgdsim.core.node import Kernel
@@ -37,6 +39,9 @@ UPLINK: Final = "codec"
 
 DOWNLINK: Final = "downlink codec"
 """The name of the random stream for encoding a server's replies."""
+
+_NUM_KEYS_AHEAD: Final = 64
+"""A codec in numpy gets its keys for this many steps from one call of jax."""
 
 
 @dataclass(frozen=True)
@@ -75,6 +80,14 @@ class CodecKernels:
     def _timed_arguments(self) -> tuple[int, ...] | None:
         return () if self.codec.is_identity else None
 
+    def _timed(
+        self, function: Callable[..., Any], proxy: Callable[..., Any] | None = None, first: int = 0
+    ) -> Callable[..., Any]:
+        """Return a kernel's function with what `codec_seconds` needs to know of it."""
+        if proxy is None and not self.codec.is_on_host:
+            return function
+        return TimedFunction(function, proxy or function, first, is_traceable=not self.codec.is_on_host)
+
     @cached_property
     def init(self) -> Kernel:
         """`(like) -> state`: the initial state of an encoder or decoder."""
@@ -102,7 +115,7 @@ class CodecKernels:
 
         encode = postprocessed(kernel.function)
         if isinstance(kernel.function, TimedFunction):  # packing cannot be traced, so a proxy is timed
-            encode = TimedFunction(encode, postprocessed(kernel.function.timing_proxy))
+            encode = replace(kernel.function, function=encode, timing_proxy=postprocessed(kernel.function.timing_proxy))
         name = " and ".join([*dict.fromkeys(hook.name for hook in self.postprocessors), "encode"])
         return replace(kernel, name=name, function=encode, forwards=None, on_host=None, is_postprocessing=True)
 
@@ -129,12 +142,13 @@ class CodecKernels:
 
         if not self.has_guard:
             return Kernel("encode", forward, "codec", forwards=(0, 1), on_host=forward, timed=())
-        function = encode_at if pack is None else TimedFunction(encode_packed, encode_at)
+        function = self._timed(encode_at) if pack is None else self._timed(encode_packed, encode_at)
         return Kernel("encode", function, "codec", judge=self._deferred_check, timed=self._timed_arguments())
 
     def _compiled_encoder(self) -> Callable[..., Any]:
         def encode(update: PyTree, state: Any, key: Key, rank: int, step: int) -> tuple[Any, Any, Any]:
-            update, key, mark = self._prepare_update(update, key, rank, step)
+            key = _message_key(key, rank, step)
+            update, mark = self._mark_nonfinite(update)
             payload, new_state = self.codec.encode(update, state, key)
             too_large = _has_nonfinite(payload) & (mark == 0)
             if self._skips_nonfinite:
@@ -145,21 +159,27 @@ class CodecKernels:
         return cached_jit(self.codec, encode, self._skips_nonfinite)
 
     def _host_encoder(self) -> Callable[..., Any]:
-        prepared = cached_jit(self.codec, self._prepare_update, self._skips_nonfinite)
+        in_numpy = takes_numpy(self.codec)
+        key_of = _KeyData() if in_numpy else _MESSAGE_KEY
+        marked = cached_jit(self.codec, self._mark_nonfinite, self._skips_nonfinite)
 
-        def encode(update: PyTree, state: Any, key: Key, rank: int, step: int) -> tuple[Any, Any, Any]:
-            update, key, mark = prepared(update, key, rank, step)
-            # The run ends, and must not blame the user's code for failing at NaN.
-            if mark and not self._skips_nonfinite:
-                update = jax.tree.map(jnp.ones_like, update)
+        def encode(key: Key, update: PyTree, state: Any, rank: int, step: int) -> tuple[Any, Any, Any]:
+            key, mark = key_of(key, rank, step), 0
+            if not _is_finite(update):
+                update, mark = marked(update)
+                if not self._skips_nonfinite:  # the run ends, and must not blame the user's code for failing at NaN
+                    update = jax.tree.map(jnp.ones_like, update)
             payload, new_state = self.codec.encode(update, state, key)
             if not mark and not _is_finite(payload):
-                mark = jnp.full_like(mark, TOO_LARGE)
+                mark = TOO_LARGE
                 if self._skips_nonfinite:
                     payload, new_state = self.codec.encode(jax.tree.map(jnp.zeros_like, update), state, key)
-            return payload, new_state, mark
+            return payload, new_state, np.array(mark, np.int32)
 
-        return uncompiled(encode)
+        def converting(update: PyTree, state: Any, key: Key, rank: int, step: int) -> Any:
+            return uncompiled(functools.partial(encode, key), in_numpy=in_numpy)(update, state, rank, step)
+
+        return converting
 
     @cached_property
     def guard(self) -> Kernel:
@@ -170,12 +190,6 @@ class CodecKernels:
             return self._deferred_check(update, None, rank, step)
 
         return Kernel("guard", lambda update, _rank, _step: marked(update), judge=judge)
-
-    def _prepare_update(self, update: PyTree, key: Key, rank: int, step: int) -> tuple[Any, Any, Any]:
-        """Return the update to encode, the key of this message, and the update's mark."""
-        key = jax.random.fold_in(jax.random.fold_in(key, rank), step)
-        update, mark = self._mark_nonfinite(update)
-        return update, key, mark
 
     def _mark_nonfinite(self, update: PyTree) -> tuple[Any, Any]:
         """Return the update to encode, and the 1-based index of the first non-finite leaf (0: none)."""
@@ -222,19 +236,18 @@ class CodecKernels:
             if not self.codec.is_on_host:
                 self._check_payload(payload, like)
             update, new_state = self.codec.decode(payload, state, like)
-            got, expected = trees.shapes(update), trees.shapes(like)
-            if got != expected:
-                raise CodecError(
-                    f"the codec decodes to {got}; expected the shapes and dtypes of the update, {expected}"
-                )
+            _check_decoded(update, like)
             return update, new_state
 
-        decode = _with_zero_template(uncompiled(decode)) if self.codec.is_on_host else cached_jit(self.codec, decode)
+        if self.codec.is_on_host:
+            decode = _with_zero_template(uncompiled(decode, in_numpy=takes_numpy(self.codec)))
+        else:
+            decode = cached_jit(self.codec, decode)
         unpack = self.codec.unpack
         if unpack is None:
             if not self.codec.is_identity:
                 template: Any = "unread" if self.codec.is_on_host else True
-                return Kernel("decode", decode, "codec", timed=TIMED_DECODE_ARGS, has_template=template)
+                return Kernel("decode", self._timed(decode), "codec", timed=TIMED_DECODE_ARGS, has_template=template)
 
             def forward(payload: Payload, state: Any, like: PyTree) -> Any:
                 return (payload, state) if _have_same_types(payload, like) else NotImplemented
@@ -248,7 +261,7 @@ class CodecKernels:
             blank = jax.tree.map(lambda leaf: jnp.zeros(leaf.shape, leaf.dtype), payload_shapes(self.codec, like))
             return decode(blank, state, like), like  # with `like`, the result is not taken for a constant
 
-        return Kernel("decode", TimedFunction(decode_packed, decode_blank, first=1), "codec", timed=TIMED_DECODE_ARGS)
+        return Kernel("decode", self._timed(decode_packed, decode_blank, first=1), "codec", timed=TIMED_DECODE_ARGS)
 
     def _check_payload(self, payload: Payload, like: PyTree) -> None:
         """Raise unless a payload has this codec's structure and shapes; free after compilation."""
@@ -258,6 +271,42 @@ class CodecKernels:
             raise CodecError(f"a payload has the structure {structures[0]}; expected {structures[1]}")
         if trees.shapes(payload) != trees.shapes(expected):
             raise CodecError(f"a payload has {trees.shapes(payload)}; expected {trees.shapes(expected)}")
+
+
+def _message_key(key: Key, rank: Any, step: Any) -> Any:
+    return jax.random.fold_in(jax.random.fold_in(key, rank), step)
+
+
+_MESSAGE_KEY: Final = lazy_jit(_message_key)
+
+
+@lazy_jit
+def _key_data_of_steps(key: Key, rank: int, steps: Any) -> Any:
+    return jax.random.key_data(jax.vmap(_message_key, (None, None, 0))(key, rank, steps))
+
+
+class _KeyData:
+    """`_message_key` of one base key, as numpy's array of the key's data."""
+
+    def __init__(self) -> None:
+        self._latest: dict[int, tuple[int, Any]] = {}  # by rank: a first step, and the keys from there on
+
+    def __call__(self, key: Key, rank: int, step: int) -> Any:
+        rank, place = int(rank), int(step) % _NUM_KEYS_AHEAD
+        first, keys = self._latest.get(rank, (None, None))
+        if first != step - place:
+            first = int(step) - place
+            keys = fetch(_key_data_of_steps(key, rank, (first + np.arange(_NUM_KEYS_AHEAD)).astype(np.uint32)))
+            self._latest[rank] = first, keys
+        return keys[place]
+
+
+def _check_decoded(update: PyTree, like: PyTree) -> None:
+    if trees.type_signature(update) == trees.type_signature(like):  # quicker than by names
+        return
+    got, expected = trees.shapes(update), trees.shapes(like)
+    if got != expected:
+        raise CodecError(f"the codec decodes to {got}; expected the shapes and dtypes of the update, {expected}")
 
 
 def _have_same_types(tree: Any, other: Any) -> bool:
@@ -286,8 +335,13 @@ def _with_zero_template(decode: Callable[..., Any]) -> Callable[..., Any]:
 
 def _is_finite(payload: Payload) -> bool:
     """Return whether a payload has only finite floats; jax would compile this for each new shape."""
-    arrays = map(np.asarray, jax.tree.leaves(payload))
-    return all(np.isfinite(array).all() for array in arrays if jnp.issubdtype(array.dtype, jnp.floating))
+    arrays = map(fetch, jax.tree.leaves(payload))
+    return all(np.isfinite(array).all() for array in arrays if _is_float(array.dtype))
+
+
+@functools.cache
+def _is_float(dtype: Any) -> bool:
+    return bool(jnp.issubdtype(dtype, jnp.floating))
 
 
 def _select_tree(is_first: Any, first: Any, second: Any) -> Any:

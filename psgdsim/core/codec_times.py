@@ -24,11 +24,15 @@ _TIME_CACHE: Final[WeakKeyDictionary[Kernel, dict[Any, float | None]]] = WeakKey
 
 @dataclass(frozen=True, eq=False)
 class TimedFunction:
-    """A kernel's function, timed by the operations of `timing_proxy` on the arguments from `first` on."""
+    """A kernel's function, timed by the operations of `timing_proxy` on the arguments from `first` on.
+
+    `is_traceable` is false if the proxy is known to need values, which spares a failed trace for each new shape.
+    """
 
     function: Callable[..., Any]
     timing_proxy: Callable[..., Any]
     first: int = 0
+    is_traceable: bool = True
 
     def __call__(self, *arguments: Any) -> Any:
         """Call the kernel's function."""
@@ -47,6 +51,8 @@ def codec_seconds(kernel: Kernel, arguments: tuple[Any, ...], device: Accelerato
     """
     first = kernel.function.first if isinstance(kernel.function, TimedFunction) else 0
     leaves, tree = jax.tree.flatten(arguments[first:])
+    if isinstance(kernel.function, TimedFunction) and not kernel.function.is_traceable:
+        return _one_pass_seconds([_single_rank_leaf(leaf, is_static=True) for leaf in leaves], device)
     cache = _TIME_CACHE.setdefault(kernel, {})
     if len(cache) > MAX_CACHED_SHAPES:
         cache.clear()
@@ -58,7 +64,11 @@ def codec_seconds(kernel: Kernel, arguments: tuple[Any, ...], device: Accelerato
             cache[key] = None if counts is None else DeviceSpeeds.of_any_type(device).passes_time(counts, device.rate)
         if (seconds := cache[key]) is not None:
             return seconds
-    nbytes = sum(array_nbytes(leaf) for leaf in examples if hasattr(leaf, "dtype"))
+    return _one_pass_seconds(examples, device)
+
+
+def _one_pass_seconds(leaves: Sequence[Any], device: Accelerator) -> float:
+    nbytes = sum(array_nbytes(leaf) for leaf in leaves if hasattr(leaf, "dtype"))
     return float(nbytes / device.memory_bandwidth)
 
 

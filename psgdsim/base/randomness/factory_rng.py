@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import contextlib
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from importlib.machinery import ModuleSpec
 from operator import attrgetter
 from types import ModuleType
 from typing import Any, Final
 
 from psgdsim.base import rng
-from psgdsim.base.randomness.global_rng import RNG_LOCK
+from psgdsim.base.randomness.global_rng import RNG_LOCK, swap_in_numpy, swap_out_numpy
 
 _RNG_ACCESSORS: Final = {
     "random": attrgetter("getstate", "setstate", "seed"),
@@ -21,33 +21,47 @@ _RNG_ACCESSORS: Final = {
 """The functions that read, restore and seed each module's generator."""
 
 
+_LOCKED_ACCESSORS: Final = _RNG_ACCESSORS | {
+    "numpy.random": lambda module: (swap_out_numpy, swap_in_numpy, module.seed)
+}
+"""The same for a block that has the generators to itself, which may be as short as the encoding of one message."""
+
+
 @contextlib.contextmanager
 def seeded_if_imported(seed: int, purpose: str) -> Iterator[None]:
     """Seed the generators of Python, numpy and PyTorch (CPU) for a block, and restore them afterwards.
 
     A library that the block itself imports is seeded right after the import.
     """
-    with RNG_LOCK, seeded_without_lock(seed, purpose):
+    with RNG_LOCK, _seeded(seed, purpose, _LOCKED_ACCESSORS):
         yield
+
+
+def seeded_without_lock(seed: int, purpose: str) -> contextlib.AbstractContextManager[None]:
+    """Like `seeded_if_imported`, for a block that waits for other threads, which seed the generators for themselves."""
+    return _seeded(seed, purpose, _RNG_ACCESSORS)
 
 
 @contextlib.contextmanager
-def seeded_without_lock(seed: int, purpose: str) -> Iterator[None]:
-    """Like `seeded_if_imported`, for a block that waits for other threads, which seed the generators for themselves."""
-    with contextlib.ExitStack() as stack:
+def _seeded(seed: int, purpose: str, accessors: Mapping[str, Callable[[ModuleType], Any]]) -> Iterator[None]:
+    saved: list[tuple[Callable[[Any], None], Any]] = []
 
-        def seed_module(name: str, module: ModuleType) -> None:
-            read, restore, set_seed = _RNG_ACCESSORS[name](module)
-            stack.callback(restore, read())
-            set_seed(rng.derive(seed, f"{purpose} by {name}") % 2**32)
+    def seed_module(name: str, module: ModuleType) -> None:
+        read, restore, set_seed = accessors[name](module)
+        saved.append((restore, read()))
+        set_seed(rng.derive(seed, f"{purpose} by {name}") % 2**32)
 
-        for name in _RNG_ACCESSORS:
+    hook = _SeedingImportHook(seed_module)
+    sys.meta_path.insert(0, hook)
+    try:
+        for name in accessors:
             if (module := sys.modules.get(name)) is not None:
                 seed_module(name, module)
-        hook = _SeedingImportHook(seed_module)
-        sys.meta_path.insert(0, hook)
-        stack.callback(sys.meta_path.remove, hook)
         yield
+    finally:
+        sys.meta_path.remove(hook)
+        for restore, state in reversed(saved):
+            restore(state)
 
 
 class _SeedingImportHook:

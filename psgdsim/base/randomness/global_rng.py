@@ -50,16 +50,29 @@ def seeded(seed: int) -> Iterator[None]:
     """Seed the generators for a block, and restore them afterwards."""
     import torch
 
-    numpy: Any = np.random
     with RNG_LOCK:
-        torch_state, numpy_generator, python_state = torch.get_rng_state(), numpy.get_bit_generator(), random.getstate()
-        spare = _spare_generators.pop() if _spare_generators else numpy.MT19937()
-        numpy.set_bit_generator(spare)
+        torch_state, numpy_generator, python_state = torch.get_rng_state(), swap_out_numpy(), random.getstate()
         seed_all(seed)
         try:
             yield
         finally:
             torch.set_rng_state(torch_state)
-            numpy.set_bit_generator(numpy_generator)
-            _spare_generators.append(spare)
+            swap_in_numpy(numpy_generator)
             random.setstate(python_state)
+
+
+def swap_out_numpy() -> Any:
+    """Replace the bits of numpy's global generator by a stand-in, and return them; the caller holds `RNG_LOCK`."""
+    numpy: Any = np.random
+    original = numpy.get_bit_generator()
+    numpy.set_bit_generator(_spare_generators.pop() if _spare_generators else numpy.MT19937())
+    return original
+
+
+def swap_in_numpy(original: Any) -> None:
+    """Undo `swap_out_numpy`, given its result."""
+    numpy: Any = np.random
+    used = numpy.get_bit_generator()
+    numpy.set_bit_generator(original)
+    if type(used) is numpy.MT19937:  # the user's code may have put in another kind
+        _spare_generators.append(used)

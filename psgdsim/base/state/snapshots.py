@@ -6,6 +6,7 @@ new object had, so loading a snapshot can neither import nor call anything else.
 
 from __future__ import annotations
 
+import functools
 import itertools
 import sys
 from collections import deque
@@ -66,16 +67,21 @@ class _SnapshotWriter(StateWriter):
             _storage_address(constant) for constant in constants if is_new and is_tensor(constant)
         } - {0}
         self._seen: dict[int, tuple[int, object]] = {}  # it holds each value, so that no other gets its id
-        self._arrays: list[tuple[int, str, Any]] = []
+        self._arrays: list[tuple[str, Any]] = []
 
     def snapshot(self, root: object) -> Array:
         data = msgspec.msgpack.encode(self.write(vars(root), "self", is_attributes=True))
-        for (_, path, array), (_, other, neighbour) in itertools.pairwise(sorted(self._arrays, key=lambda a: a[:2])):
+        if len(self._arrays) > 1:
+            self._check_separate()
+        return np.frombuffer(data, np.uint8)
+
+    def _check_separate(self) -> None:
+        by_address = sorted(self._arrays, key=lambda named: (named[1].ctypes.data, named[0]))
+        for (path, array), (other, neighbour) in itertools.pairwise(by_address):
             if np.shares_memory(array, neighbour):
                 raise UnsavableValueError(
                     f"{other} shares memory with {path}; expected separate arrays: keep a copy of one"
                 )
-        return np.frombuffer(data, np.uint8)
 
     def write(self, value: Any, path: str, *, is_attributes: bool = False) -> Any:  # noqa: PLR0911 - one per kind
         if type(value) in _ATOMS:
@@ -130,7 +136,7 @@ class _SnapshotWriter(StateWriter):
         array = to_numpy(value) if is_tensor(value) else value
         if array.dtype.hasobject or array.dtype.names:
             raise UnsavableValueError(f"{path}: expected an array of numbers; got the dtype {array.dtype}")
-        self._arrays.append((array.ctypes.data, path, array))
+        self._arrays.append((path, array))
         if array is value:
             return ["array", _write_array(array)]
         is_trained = value.is_leaf and value.requires_grad
@@ -173,6 +179,7 @@ def _storage_address(tensor: Any) -> int:
     return 0 if tensor.is_sparse else int(tensor.untyped_storage().data_ptr())
 
 
+@functools.lru_cache  # numpy takes longer for a name than for the bytes of a small array
 def _dtype_name(dtype: Any) -> str:
     return str(dtype.str if dtype.kind in "SU" else dtype.name)
 

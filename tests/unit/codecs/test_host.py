@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 import random
 from collections import Counter, defaultdict, deque, namedtuple
+from dataclasses import replace
 from types import SimpleNamespace
 
 import jax
@@ -16,6 +17,7 @@ from psgdsim import codecs
 from psgdsim.cli.codecs.bench import measure_all
 from psgdsim.codecs import Codec, flat, leafwise, on_host
 from psgdsim.codecs.shapes import check_functions
+from psgdsim.core import codec_times
 from psgdsim.core.codec_kernels import CodecKernels
 from psgdsim.errors import CodecError
 from psgdsim.testing import check_codec
@@ -139,3 +141,36 @@ def keeping(**attributes):
 def test_invalid_host_codec_is_refused(make, message):
     with pytest.raises(CodecError, match=message):
         check_functions(make(), UPDATE)
+
+
+def messages(codec, steps):
+    """Return the payloads and decoded updates of rank 3, by the kernels of a run."""
+    coding, update = CodecKernels(codec, 0, "codec"), {"a": jax.numpy.asarray(UPDATE), "b": jax.numpy.ones((2, 3))}
+    encoder = decoder = coding.init.function(update)
+    results = []
+    for step in steps:
+        (payload, encoder), _ = coding.encode.function(update, encoder, 3, step)
+        decoded, decoder = coding.decode.function(payload, decoder, update)
+        results += jax.tree.leaves((payload, decoded))
+    return results
+
+
+@pytest.mark.parametrize("wrap", [flat, leafwise])
+def test_a_run_keeps_a_codec_in_numpy_unless_other_code_is_around_it(wrap):
+    codec, kinds = wrap(on_host(Sparse)), set()
+
+    def encode(update, state, key):
+        kinds.update(isinstance(leaf, jax.Array) for leaf in jax.tree.leaves((update, state, key)))
+        return codec.encode(update, state, key)
+
+    steps = [1, 2, 63, 64, 200, 2]
+    plain, wrapped = messages(codec, steps), messages(replace(codec, encode=encode), steps)
+    assert kinds == {True}
+    assert not any(isinstance(leaf, jax.Array) for leaf in plain)
+    assert all(np.array_equal(*pair) for pair in zip(plain, wrapped, strict=True))
+
+
+def test_the_time_of_a_codec_on_the_host_needs_no_trace(monkeypatch):
+    coding, device = CodecKernels(flat(on_host(Plain)), 0, "codec"), SimpleNamespace(memory_bandwidth=8.0)
+    monkeypatch.delattr(codec_times, "_trace_passes")
+    assert codec_times.codec_seconds(coding.decode, (UPDATE[:2], (), UPDATE), device) == 7.0
