@@ -9,7 +9,7 @@ from typing import Any, Final
 from weakref import WeakKeyDictionary
 
 from psgdsim.base.arrays.per_rank import Each, EngineNotApplicable, PerRank
-from psgdsim.base.arrays.trees import array_nbytes, shape_struct
+from psgdsim.base.arrays.trees import array_nbytes, shape_struct, tree_nbytes
 from psgdsim.base.lazy import jax
 from psgdsim.base.xla.passes import MemoryPass, count_passes
 from psgdsim.core.compute_times.devices import Accelerator
@@ -39,6 +39,30 @@ class TimedFunction:
         return self.function(*arguments)
 
 
+@dataclass(frozen=True, eq=False)
+class RepeatedFunction:
+    """A kernel's function that takes the time of several like calls of `kernel`.
+
+    `single_calls` maps the arguments to the number of these calls, and to the arguments of one; only shapes matter.
+    """
+
+    function: Callable[..., Any]
+    kernel: Kernel
+    single_calls: Callable[..., tuple[int, tuple[Any, ...]]]
+
+    def __call__(self, *arguments: Any) -> Any:
+        """Call the kernel's function."""
+        return self.function(*arguments)
+
+
+def timed_nbytes(kernel: Kernel, arguments: tuple[Any, ...]) -> int:
+    """Return the size of the arguments that `Kernel.timed` names [byte]."""
+    if isinstance(kernel.function, RepeatedFunction):
+        num, single = kernel.function.single_calls(*arguments)
+        return num * timed_nbytes(kernel.function.kernel, single)
+    return tree_nbytes([arguments[i] for i in kernel.timed or ()])
+
+
 def clear_time_cache() -> None:
     """Empty the cache of `codec_seconds`, after a change of a variable that a kernel reads."""
     _TIME_CACHE.clear()
@@ -49,6 +73,9 @@ def codec_seconds(kernel: Kernel, arguments: tuple[Any, ...], device: Accelerato
 
     Only the shapes and dtypes of arrays matter. A kernel that jax cannot trace takes one pass over the arguments.
     """
+    if isinstance(kernel.function, RepeatedFunction):
+        num, single = kernel.function.single_calls(*arguments)
+        return num * codec_seconds(kernel.function.kernel, single, device)
     first = kernel.function.first if isinstance(kernel.function, TimedFunction) else 0
     leaves, tree = jax.tree.flatten(arguments[first:])
     if isinstance(kernel.function, TimedFunction) and not kernel.function.is_traceable:

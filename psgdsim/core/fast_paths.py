@@ -51,6 +51,7 @@ class CollectiveSpec(NamedTuple):
         group_size: for leaders, the number of members that form a group, including the leader.
         segments: for pipelined trees, the number of segments of each half.
         is_gossip: whether the members are drawn anew each time, so that no process group pays off.
+        is_multicast: whether each member sends to all others by one multicast.
     """
 
     pattern: CollectivePattern
@@ -59,6 +60,7 @@ class CollectiveSpec(NamedTuple):
     group_size: int = 1
     segments: int = 1
     is_gossip: bool = False
+    is_multicast: bool = False
 
     @property
     def num_phases(self) -> int:

@@ -186,6 +186,17 @@ def test_all_to_alls_of_stacked_payloads_are_those_of_their_messages(seed):
     assert compare(program, 5, even_star(5, seed)) == 2
 
 
+@pytest.mark.parametrize("seed", [0, 1, 2])
+def test_an_all_gather_of_payloads_of_any_sizes_is_that_of_its_messages(seed):
+    async def program(node):
+        await node.compute(WORK, seed * node.rank % 3)
+        own = await node.compute(VECTOR, np.arange(1 + 50 * seed * node.rank), "int32")
+        vectors = await node.collective(collectives.all_gather, own, tag="all")
+        return await node.compute(collectives.JOIN, vectors), [node.now]
+
+    assert compare(program, 5, even_star(5, seed), slack=20) == 1
+
+
 def test_direct_rounds_each_sum_as_its_messages_do():
     program = sums(8, 1000, 7, "bfloat16", num_sums=1, operation=collectives.direct_all_reduce)
     assert compare(program, 8, even_star(8, 7), slack=16) == 2

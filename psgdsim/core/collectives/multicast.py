@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Coroutine
 from typing import Any
 
 from psgdsim.base.types import Payload
 from psgdsim.core.collectives.base import CollectiveGroup
 from psgdsim.core.collectives.decorators import payload_collective
+from psgdsim.core.collectives.direct import STACK
 from psgdsim.core.fast_paths import CollectivePattern
 from psgdsim.core.node import Node
 
@@ -29,7 +31,7 @@ async def all_gather(node: Node, payload: Payload, *, tag: str, senders: range |
         The payloads in the order of the senders.
     """
     is_from_all = senders is None or len(senders) == node.world_size
-    if is_from_all and (shortcut := CollectiveGroup(node).shortcut(CollectivePattern.ALL_GATHER, payload, tag)):
+    if is_from_all and (shortcut := _shortcut(node, CollectivePattern.ALL_GATHER, payload, tag)):
         return list(await shortcut)
     sources = list(range(node.world_size)) if senders is None else list(senders)
     others = [rank for rank in range(node.world_size) if rank != node.rank]
@@ -38,3 +40,14 @@ async def all_gather(node: Node, payload: Payload, *, tag: str, senders: range |
     results = await node.gather(*sends, *receives)
     received = {message.src: message.payload for message in results[len(sends) :]}
     return [payload if src == node.rank else received[src] for src in sources]
+
+
+async def all_gather_stacked(node: Node, payload: Any, *, tag: str) -> Any:
+    """Like `all_gather`, for payloads of equal shapes; the result is stacked along a first axis."""
+    if shortcut := _shortcut(node, CollectivePattern.GATHER_STACKED, payload, tag):
+        return await shortcut
+    return await node.compute(STACK, await all_gather(node, payload, tag=tag))
+
+
+def _shortcut(node: Node, pattern: CollectivePattern, payload: Payload, tag: str) -> Coroutine[Any, Any, Any] | None:
+    return CollectiveGroup(node).shortcut(pattern, payload, tag, is_multicast=True)

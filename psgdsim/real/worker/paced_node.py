@@ -14,7 +14,7 @@ from typing import Any, Final
 from psgdsim.base.lazy import jax
 from psgdsim.base.system import signals
 from psgdsim.base.types import Params, PyTree
-from psgdsim.core.codec_times import codec_seconds
+from psgdsim.core.codec_times import codec_seconds, timed_nbytes
 from psgdsim.core.columns import Activity
 from psgdsim.core.node import Kernel
 from psgdsim.core.trace import RankLogSnapshot
@@ -148,10 +148,9 @@ class PacedNode(RealNode):
             # rest.
             nbytes = max(_tree_nbytes(arguments), self._min_output_nbytes.get(kernel.name, 0))
             return emulation.CodingStarted(next(self._work_ids), nbytes)
-        timed = [arguments[i] for i in kernel.timed]
-        if not timed:
+        if not kernel.timed:
             return None
-        return emulation.CodingStarted(next(self._work_ids), _tree_nbytes(timed))
+        return emulation.CodingStarted(next(self._work_ids), timed_nbytes(kernel, arguments))
 
     def _extra_codec_work(
         self, work: emulation.WorkStarted | None, kernel: Kernel, result: PyTree

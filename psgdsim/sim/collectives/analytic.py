@@ -120,7 +120,7 @@ class AnalyticCollective(ABC):
     def check_matches(self, node: RankProcess, value: Payload, tag: str) -> None:
         """Raise unless a further member has the tag, shapes and dtypes of the first."""
         first = next(iter(self.members.values()))
-        may_differ = self.exchange.pattern is CollectivePattern.RING_ALL_GATHER
+        may_differ = self.exchange.pattern in (CollectivePattern.RING_ALL_GATHER, CollectivePattern.ALL_GATHER)
         if tag != self.tag or not (may_differ or _leaf_types(value) == _leaf_types(first.value)):
             raise ProgramError(
                 f"rank {node.rank}: collective {_describe_call(tag, value)}: expected the same as on rank "

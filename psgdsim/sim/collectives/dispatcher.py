@@ -113,6 +113,8 @@ class CollectiveDispatcher:
         return [partial(AnalyticAllToAll, self._run, self.routes, exchange, tag, stage) for stage in stages]
 
     def _fit_star(self, exchange: CollectiveSpec, stages: Sequence[AllToAllStage]) -> bool:
+        if exchange.is_multicast and self._network.topology.multicast != "unicast":
+            return False
         star = self.routes.star(exchange.ranks)
         return star is not None and all(star.ends_together(self.routes.nbits(stage)) for stage in stages)
 

@@ -20,8 +20,9 @@ ALL_TO_ALLS: Final = (
     CollectivePattern.DIRECT_ALL_REDUCE,
     CollectivePattern.SWAP_STACKED,
     CollectivePattern.GATHER_STACKED,
+    CollectivePattern.ALL_GATHER,
 )
-"""The collectives of the algorithm `direct`."""
+"""The collectives in which each member sends to all others at once."""
 
 
 def part_lengths(length: int | Ints, num: int) -> Ints:

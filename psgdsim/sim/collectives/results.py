@@ -59,12 +59,12 @@ STACKED_KERNELS: Final = {
 async def collective_results(
     pattern: CollectivePattern, values: list[Payload], compute: Callable[..., Coroutine[Any, Any, Any]]
 ) -> Sequence[Any]:
-    """Return each member's result of a ring or of a collective of `direct`, given each member's value."""
+    """Return each member's result of a ring or of an all-to-all, given each member's value."""
     num = len(values)
     match pattern:
         case CollectivePattern.RING_PASS:
             return values
-        case CollectivePattern.RING_ALL_GATHER:
+        case CollectivePattern.RING_ALL_GATHER | CollectivePattern.ALL_GATHER:
             return [values] * num
         case CollectivePattern.RING_ALL_REDUCE:
             return [await compute(RING_SUM, values)] * num

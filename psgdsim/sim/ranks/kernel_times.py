@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 from psgdsim.base import rng
 from psgdsim.base.arrays.trees import tree_nbytes
 from psgdsim.base.types import PyTree
-from psgdsim.core.codec_times import codec_seconds
+from psgdsim.core.codec_times import codec_seconds, timed_nbytes
 from psgdsim.core.columns import Activity
 from psgdsim.core.node import Kernel
 from psgdsim.scenario.experiment import Experiment
@@ -114,4 +114,4 @@ def _coded_nbytes(kernel: Kernel, arguments: tuple[Any, ...], result: PyTree) ->
     """Return the data size that determines a codec kernel's duration [byte]; see `Kernel.timed`."""
     if kernel.timed is None:
         return max(tree_nbytes(arguments), tree_nbytes(result))
-    return tree_nbytes([arguments[i] for i in kernel.timed])
+    return timed_nbytes(kernel, arguments)

@@ -19,8 +19,9 @@ from psgdsim.core.codec_kernels import CodecKernels
 from psgdsim.core.node import Node
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Program, Strategy
-from psgdsim.strategies.common.coders import AllGatherCoder, MeanCoder, ReductionCoder, SummingCoder, coded_mean
+from psgdsim.strategies.common.coders import MeanCoder, ReductionCoder, SummingCoder, coded_mean
 from psgdsim.strategies.common.direct_coder import DirectCoder
+from psgdsim.strategies.common.gathering import all_gather_coder
 from psgdsim.strategies.common.hierarchical_coder import HierarchicalCoder
 from psgdsim.strategies.common.parameters import check_within_world
 from psgdsim.strategies.common.side_stream import SideStreamCoder
@@ -169,10 +170,13 @@ class Reducer:
         """
         rows = task.blocks(node.world_size).weights if rows is None else rows
         if self.resolve_auto(node.world_size, task.codec).algorithm == "broadcast":
-            return _BroadcastAverager(node, task, name, rows, await node.compute(task.init_codec, like))
-        coder = self._make_coder(node, task, task.uplink, rows)
+            coder = all_gather_coder(node, task, task.uplink, rows, [rank for rank, num in enumerate(rows) if num])
+            has_key = False
+        else:
+            coder = self._make_coder(node, task, task.uplink, rows)
+            has_key = not isinstance(coder, ReductionCoder)
         await coder.start(like)
-        return (_ReductionAverager if isinstance(coder, ReductionCoder) else _BlockingAverager)(node, name, coder)
+        return (_BlockingAverager if has_key else _KeylessAverager)(node, name, coder)
 
     def background_coder(self, node: Node, task: Task, coding: CodecKernels, rows: Sequence[int]) -> MeanCoder:
         """Return the coder of one pytree that is exchanged beside a gradient, given each worker's sample count."""
@@ -183,7 +187,7 @@ class Reducer:
     def _make_coder(self, node: Node, task: Task, coding: CodecKernels, rows: Sequence[int]) -> MeanCoder:
         algorithm = self.resolve_auto(node.world_size, task.codec).algorithm
         if algorithm == "broadcast":
-            return AllGatherCoder(node, task, coding, rows)
+            return all_gather_coder(node, task, coding, rows, range(node.world_size))
         if algorithm in _RECODING_ALGORITHMS and not can_sum_payloads(task.codec, node.world_size):
             size = self.group_size or 1
             if size > 1 and node.world_size % size == 0:  # after a loss, the workers may not fit the groups
@@ -265,32 +269,6 @@ def _check_settings(algorithm: str, world_size: int, group_size: int | None, seg
         raise ValueError(f"segments: only algorithm 'pipelined_tree' has segments; got algorithm {algorithm!r}")
 
 
-class _BroadcastAverager(Stateful):
-    """Every rank with samples broadcasts an update, and each rank averages the updates in rank order."""
-
-    saved_attributes = saved_as(encoder="_encoder", decoders="_decoders")
-
-    def __init__(self, node: Node, task: Task, name: str, rows: Sequence[int], encoder: Any) -> None:
-        self._node, self._task, self._name = node, task, name
-        self._senders = [rank for rank, num in enumerate(rows) if num]
-        self._shares = [rows[rank] / sum(rows) for rank in self._senders]
-        self._encoder = encoder
-        self._decoders = dict.fromkeys(self._senders, encoder)
-
-    async def __call__(self, own: PyTree, step: int) -> Any:
-        node, task = self._node, self._task
-        payload = None
-        if node.rank in self._senders:
-            payload, self._encoder = await node.compute(task.encode, own, self._encoder, node.rank, step)
-        tag = f"{self._name} {step}"
-        payloads = await collectives.all_gather(node, payload, tag=tag, senders=self._senders)
-        parts = []
-        for rank, coded in zip(self._senders, payloads, strict=True):
-            decoded, self._decoders[rank] = await node.compute(task.decode, coded, self._decoders[rank], own)
-            parts.append(decoded)
-        return await node.compute(task.weighted_sum, self._shares, parts)
-
-
 class _BlockingAverager(Stateful):
     """Averages with a coder, and waits for the result."""
 
@@ -303,7 +281,7 @@ class _BlockingAverager(Stateful):
         return await coded_mean(self._coder, own, step, f"{self._name} {step}", self._node.collective)
 
 
-class _ReductionAverager(_BlockingAverager):
-    """A blocking averager for `ReductionCoder`, whose state has no separate key in a checkpoint."""
+class _KeylessAverager(_BlockingAverager):
+    """A blocking averager whose coder's state has no separate key in a checkpoint."""
 
     snapshot = snapshot_of("_coder")

@@ -123,40 +123,6 @@ class SummingCoder(Stateful):
         return mean if self._has_floats else await self._scaler.to_mean(mean)
 
 
-class AllGatherCoder(Stateful):
-    """Like `SummingCoder`, but for any codec: each rank gathers and decodes all payloads."""
-
-    saved_attributes = saved_as(encoder="_encoder", decoders="_decoders")
-
-    def __init__(self, node: Node, task: Task, coding: CodecKernels, rows: Sequence[int]) -> None:
-        self._node = node
-        self._task = task
-        self._coding = coding
-        self._shares = [num / sum(rows) for num in rows]
-
-    async def start(self, like: PyTree) -> None:
-        """Initialize the codec state for pytrees shaped like `like`."""
-        self._like, self._encoder = like, await self._node.compute(self._coding.init, like)
-        self._decoders = [self._encoder] * len(self._shares)
-
-    async def encode(self, update: PyTree, step: int) -> Any:
-        """Return the payload that goes to all others."""
-        node = self._node
-        payload, self._encoder = await node.compute(self._coding.encode, update, self._encoder, node.rank, step)
-        return payload
-
-    async def exchange(self, coded: Payload, tag: str, _run: RunCollective) -> list[Any]:
-        """Return the payloads of all ranks."""
-        return await collectives.all_gather(self._node, coded, tag=tag)
-
-    async def decode(self, gathered: Sequence[Any]) -> Any:
-        """Return the mean, given the payloads of all ranks."""
-        node, pairs = self._node, zip(gathered, self._decoders, strict=True)
-        decoded = [await node.compute(self._coding.decode, payload, decoder, self._like) for payload, decoder in pairs]
-        self._decoders = [decoder for _, decoder in decoded]
-        return await node.compute(self._task.weighted_sum, self._shares, [update for update, _ in decoded])
-
-
 class ReductionCoder(Stateful):
     """Like `SummingCoder`, for a codec's `Reduction`: each round's payload depends on the earlier rounds' sums."""
 

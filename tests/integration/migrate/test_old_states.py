@@ -48,6 +48,11 @@ def by_path(state, path=()):
     """Return the leaves of a state by their paths."""
     if not (isinstance(state, dict | list | tuple) and state):
         return {path: state}
+    if isinstance(state, dict) and "stacked" in state:  # the decoders of two ranks
+        stacks = by_path(state["stacked"]).items()
+        return {
+            (*path, rank, *at): leaf[rank] if hasattr(leaf, "dtype") else leaf for at, leaf in stacks for rank in (0, 1)
+        }
     children = state.items() if isinstance(state, dict) else enumerate(state)
     return {at: leaf for key, child in children for at, leaf in by_path(child, (*path, key)).items()}
 

@@ -165,7 +165,7 @@ class CostCache:
             scattered = value.lengths[groups.members[0]] if isinstance(value, ScatteredPart) else None
             frames = PayloadSizes(self._sizes.measure, value, scattered)
             return scheduled_cost_model(self._network, self._flows_and_windows, exchange, groups, frames)
-        if pattern is CollectivePattern.ALL_GATHER and self._network.topology.multicast != "unicast":
+        if exchange.is_multicast and self._network.topology.multicast != "unicast":
             raise EngineNotApplicable("topology.multicast")
         stages = all_to_all_stages(self._sizes.measure, pattern, value, groups.size)
         return BurstCostModel(groups, [self._all_to_all(groups, stage) for stage in stages], is_dense=True)
