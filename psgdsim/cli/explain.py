@@ -35,6 +35,7 @@ def explain(
     """Say what a run waited for: links, codecs or slow ranks.
 
     Also marks the critical path on the run's timeline, trace.json, which https://ui.perfetto.dev opens.
+    A sweep's run gets that file now.
     """
     from psgdsim.report import explain as explanations
 

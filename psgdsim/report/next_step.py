@@ -10,7 +10,8 @@ from typing import Any, Final
 from psgdsim.base.output.wording import cli_or_python
 from psgdsim.base.system import shell
 from psgdsim.core.run_checkpoints import saved_steps
-from psgdsim.scenario.stored import resume_obstacle
+from psgdsim.runs.results.timeline import TRACE_FILE, is_deferred
+from psgdsim.scenario.stored import resume_obstacle, scenario_data
 
 _EVENT: Final = re.compile(rb'"cat": ?"(?:compute|send)"')
 _HEAD_NBYTES: Final = 2**23
@@ -46,8 +47,10 @@ def _format_command(command: str, folder: Path, arguments: str = "", function: s
 
 def _has_timeline(folder: Path) -> bool:
     """Whether `explain` has events to read. The file may be hundreds of MB, so only the start is checked."""
+    if is_deferred(folder):
+        return scenario_data(folder).get("trace") is None
     try:
-        with (folder / "trace.json").open("rb") as file:
+        with (folder / TRACE_FILE).open("rb") as file:
             return _EVENT.search(file.read(_HEAD_NBYTES)) is not None
     except OSError:
         return False

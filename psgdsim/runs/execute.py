@@ -30,6 +30,7 @@ from psgdsim.runs.preflight import make_workload, refuse_if_ended
 from psgdsim.runs.results import StoredRun
 from psgdsim.runs.results.identity import RunIdentity, compute_identity
 from psgdsim.runs.results.private import backdate_files
+from psgdsim.runs.results.timeline import can_defer
 from psgdsim.runs.workload import ActiveRun, Mode, Workload
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.building.privacy import noise_depends_on_rounds
@@ -82,6 +83,8 @@ def prepare(
         identity = replace(identity, probe=identity.probe or start.probe)
         experiment = workload.build(start)
         identity = replace(identity, derived={**identity.derived, **_derived_settings(resolved, experiment.scenario)})
+        if start.may_defer_timeline and mode == "sim" and can_defer(experiment, resolved, identity):
+            experiment = replace(experiment, defers_timeline=True)
         yield PreparedRun(workload, experiment, identity, machines, stage, started)
 
 

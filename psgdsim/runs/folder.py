@@ -48,6 +48,7 @@ class RunStart(NamedTuple):
         move_warning: the warning for a real run that began on other machines and continues on this machine.
         probe: as in `RunIdentity`.
         agreement: what the sites of a resumed run have agreed on.
+        may_defer_timeline: whether a simulation records no timeline if one can be made later, as in a sweep.
     """
 
     scenario_text: str
@@ -62,6 +63,7 @@ class RunStart(NamedTuple):
     move_warning: Diagnostic | None = None
     probe: Mapping[str, Any] | None = None
     agreement: SiteAgreement | None = None
+    may_defer_timeline: bool = False
 
 
 def create_run_folder(
@@ -131,7 +133,16 @@ def write_results(live: LiveResultsWriter, experiment: Experiment, summary: dict
     """Write the final files of a run; mark the outcome as failed if any file cannot be written."""
     folder, lines = live.run_folder, chain(live.lines, _eval_lines(outcome), _traceback_lines(outcome.error))
     network_json = network.as_json(experiment, outcome)
-    missing = results.write_outcome(folder, summary, outcome, lines, live.release, live.meaning, network_json)
+    missing = results.write_outcome(
+        folder,
+        summary,
+        outcome,
+        lines,
+        live.release,
+        live.meaning,
+        network_json,
+        defers_timeline=experiment.defers_timeline,
+    )
     if not missing:
         return
     why = next(iter(missing.values())).strerror

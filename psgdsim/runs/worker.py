@@ -50,7 +50,7 @@ class RunRequest(NamedTuple):
     """A run to execute: the scenario (resolved and as written), mode, folder, hosts and parts of `RunStart`.
 
     `modules` register parts of the scenario, and are not listed in `plugins`. `share` is a `budget.MachineShare`.
-    `probe` is a `CodeProbe` as plain data, which the run stores.
+    `probe` is a `CodeProbe` as plain data, which the run stores. `may_defer_timeline` is as in `RunStart`.
     """
 
     text: str
@@ -63,6 +63,7 @@ class RunRequest(NamedTuple):
     modules: Sequence[str] = ()
     share: Sequence[int] = ()
     probe: Mapping[str, Any] | None = None
+    may_defer_timeline: bool = False
 
     def to_json_line(self) -> str:
         """Return the request as one line of JSON."""
@@ -223,6 +224,7 @@ def _run_request(
             if result := extend_shorter_run(resolved, folder, start):
                 return result
             start = RunStart(request.written, probe=request.probe)
+        start = start._replace(may_defer_timeline=request.may_defer_timeline)
         with prepare(resolved, mode, start, machines, stage) as prepared:
             return execute(prepared, folder, start, progress)
 

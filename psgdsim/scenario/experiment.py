@@ -113,6 +113,7 @@ class Experiment:
         batch_time_reason: how the compute time was counted from the model's size; None if it was not.
         timeline_events: the budget of a simulation's default timeline.
         fills_timeline: whether a model without values also uses all of that budget, and not only its first steps.
+        defers_timeline: whether a simulation records no events, because its timeline is made on demand.
     """
 
     scenario: Scenario
@@ -129,6 +130,7 @@ class Experiment:
     batch_time_reason: BatchTimeReason | None = None
     timeline_events: int = TIMELINE_EVENTS
     fills_timeline: bool = False
+    defers_timeline: bool = False
 
     @cached_property
     def network(self) -> NetworkModel:
@@ -250,7 +252,7 @@ class Experiment:
     @cached_property
     def timeline_steps(self) -> float:
         """The most steps at the start whose events are recorded; the budget of events may end them sooner."""
-        if self.scenario.trace not in (None, "full"):
+        if self.defers_timeline or self.scenario.trace not in (None, "full"):
             return 0
         if self.scenario.trace == "full" or self.task.model.facts.has_values or self.fills_timeline:
             return math.inf
@@ -287,13 +289,15 @@ class Experiment:
 
     def timeline_budget(self) -> TimelineBudget:
         """Return a new budget for the timeline of a simulation."""
-        if self.scenario.trace is not None:
+        if self.defers_timeline or self.scenario.trace is not None:
             return TimelineBudget(last_step=self.timeline_steps)
         period = self.strategy.steps.period if self.strategy.is_lock_step else None
         return TimelineBudget(self.timeline_events, self.timeline_steps, period, self.counting_ranks, bool(self.faults))
 
     def max_simulated_events(self, rank: int | None = None) -> int:
         """Return the maximum number of events that a simulation keeps for a rank, by default for the network."""
+        if self.defers_timeline:
+            return 0
         if self.scenario.trace is not None:
             return self.max_events
         if rank is None:

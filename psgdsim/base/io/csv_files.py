@@ -7,7 +7,8 @@ import io
 import itertools
 import math
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
@@ -16,11 +17,14 @@ import msgspec
 from psgdsim.base.io.atomic import write_atomically
 from psgdsim.base.lazy import np
 
-CHUNK_ROWS: Final = 256
+CHUNK_ROWS: Final = 512
 """Rows that are read or written at once."""
 
 LARGE_NBYTES: Final = 2**20
 """Larger numeric tables are converted in pieces of this size; all cells as strings would fill the memory."""
+
+_IN_JSON_NUMBERS: Final = b"0123456789.e+-,[]null"
+"""The characters of nested lists of numbers and empty cells."""
 
 _NUMBER: Final = r"[+-](?:(?:\d+\.?\d*|\.\d+)(?:[eE][+-]?\d+)?|inf)"
 _FORMULA: Final = re.compile(rf"(?!{_NUMBER}\Z)'*[=+@\t\r-]")
@@ -121,16 +125,38 @@ def dicts_to_csv(columns: Sequence[str], rows: Sequence[dict[str, Any]]) -> str:
     return rows_to_csv(names, ([row.get(name) for name in names] for row in rows))
 
 
-def write_table(path: Path, columns: Sequence[str], rows: Iterable[dict[str, Any]]) -> None:
-    """Write the given columns of rows as CSV, atomically and in chunks; missing cells are empty."""
-    cells = (list(map(row.get, columns)) for row in rows)
+def write_table(
+    path: Path,
+    columns: Sequence[str],
+    rows: Iterable[dict[str, Any]],
+    converters: Mapping[str, Callable[[Sequence[Any]], Sequence[Any]]] | None = None,
+) -> None:
+    """Write the given columns of rows as CSV, atomically and in chunks; missing cells are empty.
+
+    `converters` has a function for some columns, which gets the cells of a chunk and returns those to write.
+    """
+    remaining = iter(rows)
+    converting = [(converters or {}).get(name, list) for name in columns]
 
     def write(file: io.BufferedIOBase) -> None:
         file.write(rows_to_csv(columns, []).encode("utf-8"))
-        while chunk := list(itertools.islice(cells, CHUNK_ROWS)):
-            file.write(rows_to_csv((), chunk).partition("\n")[2].encode("utf-8"))
+        while chunk := list(itertools.islice(remaining, CHUNK_ROWS)):
+            cells = ([row.get(name) for row in chunk] for name in columns)
+            file.write(_format_chunk([convert(column) for convert, column in zip(converting, cells, strict=True)]))
 
     write_atomically(path, write)
+
+
+def _format_chunk(columns: Sequence[Sequence[Any]]) -> bytes:
+    """Return the lines of some columns. A JSON encoder formats numbers ten times as fast as `repr`."""
+    rows = list(zip(*columns, strict=True))
+    with suppress(TypeError, OverflowError):  # a number of numpy, for example
+        text = msgspec.json.encode(rows)
+        has_only_numbers = not text.translate(None, _IN_JSON_NUMBERS) and text.count(b"[") == len(rows) + 1
+        num_nulls = text.count(b"null")  # JSON also writes NaN and infinity so
+        if has_only_numbers and (not num_nulls or num_nulls == sum(column.count(None) for column in columns)):
+            return text[2:-2].replace(b"],[", b"\n").replace(b"null", b"") + b"\n"
+    return rows_to_csv((), rows).partition("\n")[2].encode("utf-8")
 
 
 def rows_to_csv(columns: Sequence[str], rows: Iterable[Sequence[Any]]) -> str:

@@ -22,10 +22,10 @@ from psgdsim.report.explain.causes import (
 )
 from psgdsim.report.explain.explanation import Bound, explain
 from psgdsim.report.explain.records import load_advisor, read_run_trace, stored_network
-from psgdsim.report.explain.timeline import TRACE_FILE
 from psgdsim.report.metrics import worker_seconds
 from psgdsim.runs.results import StoredRun
 from psgdsim.runs.results.summary import redundancy_factor
+from psgdsim.runs.results.timeline import TRACE_FILE, LostTimeline, is_deferred
 
 MIN_DOMINANT_SHARE: Final = 0.5
 """An estimate without a timeline names a bottleneck only above this fraction of the time."""
@@ -39,6 +39,10 @@ def main_bottleneck(run: StoredRun) -> tuple[str, Bound] | None:
     """Return the goal of the advice and the main bottleneck, from a run's critical path or else from its totals."""
     with suppress(OSError), suppress_unless_damaged():
         return _traced_bottleneck(run)
+    return _estimated_bottleneck(run)
+
+
+def _estimated_bottleneck(run: StoredRun) -> tuple[str, Bound] | None:
     largest = max(_estimate_bottlenecks(run), key=lambda bound: bound.part)
     goal = largest.advice
     return (goal, largest._replace(advice=_goal_advice(run, goal))) if largest.part > MIN_DOMINANT_SHARE else None
@@ -52,12 +56,16 @@ def _goal_advice(run: StoredRun, goal: str) -> str:
 
 def _traced_bottleneck(run: StoredRun) -> tuple[str, Bound] | None:
     """Return the critical path's bottleneck, cached. Reuses the tables of `run`, which are slow to read."""
-    key = run.folder.absolute(), checked(run.folder / TRACE_FILE).stat().st_mtime_ns, run.summary["steps"]
+    source = "steps.csv" if is_deferred(run.folder) else TRACE_FILE
+    key = run.folder.absolute(), checked(run.folder / source).stat().st_mtime_ns, run.summary["steps"]
     with suppress(KeyError):
         return _limits[key]
     if len(_limits) >= MAX_CACHED:
         _limits.clear()
-    trace = read_run_trace(run)
+    try:
+        trace = read_run_trace(run)
+    except LostTimeline:  # finding that out again would take another simulation
+        return _limits.setdefault(key, _estimated_bottleneck(run))
     limit = explain(replace(trace, advice=lambda goal: goal)).limit
     return _limits.setdefault(key, limit and (limit.advice, limit._replace(advice=trace.advice(limit.advice))))
 

@@ -12,12 +12,12 @@ import msgspec
 
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.io.atomic import write_atomically
-from psgdsim.base.io.file_list import DamagedFile, checked, read_list, rewriting
+from psgdsim.base.io.file_list import DamagedFile, read_list, rewriting
 from psgdsim.core.delay_causes import FREEZE
 from psgdsim.core.trace import Outcome, TraceEvent
+from psgdsim.report.trace_file import read_trace, store_trace
 from psgdsim.runs.chrome_trace import EVENT_KINDS
-
-TRACE_FILE: Final = "trace.json"
+from psgdsim.runs.results.timeline import TRACE_FILE
 
 _MARKS_PID: Final = 1_000_000
 """The process id of the marks on the timeline, larger than any rank."""
@@ -71,7 +71,7 @@ def read_timeline(folder: Path) -> StoredTimeline:
         PsgdsimError: the timeline is missing or damaged.
     """
     try:
-        timeline = msgspec.json.decode(checked(folder / TRACE_FILE).read_bytes(), type=_TraceDocument)
+        timeline = msgspec.json.decode(read_trace(folder), type=_TraceDocument)
     except OSError as error:
         raise PsgdsimError(f"{folder / TRACE_FILE}: cannot be read: {error.strerror}") from None
     except (msgspec.MsgspecError, UnicodeError) as error:
@@ -114,6 +114,7 @@ def mark_critical_path(folder: Path, spans: Iterable[tuple[int, int, str]]) -> N
     Raises:
         OSError: the file cannot be written.
     """
+    store_trace(folder)
     rows: Sequence[Mapping[str, object]] = [
         _SORT_EVENT,
         *(

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 import textwrap
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from psgdsim.base.grouping import group_pairs
@@ -49,6 +50,7 @@ from psgdsim.report.plots.over_setting import SettingResult, curves_over_setting
 from psgdsim.report.plots.text import keys_in_words, link_in_words, setting_in_words
 from psgdsim.report.units import parse_magnitude
 from psgdsim.runs.results import StoredRun
+from psgdsim.runs.results.timeline import LostTimeline
 
 if TYPE_CHECKING:
     from plotly.graph_objects import Figure
@@ -101,7 +103,8 @@ def run_plots(run: StoredRun) -> Iterator[ReportPlot]:
             "Time of each rank" if len(ranks) > 1 else "Time of the rank", _rank_shares_figure(ranks, shares)
         )
     if run.summary.get("links"):
-        yield ReportPlot("Load of the busiest links", _link_load_figure(run))
+        with suppress(LostTimeline):
+            yield ReportPlot("Load of the busiest links", _link_load_figure(run))
 
 
 def _protected_plots(

@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING, Any
 
 from psgdsim.base.errors import PsgdsimError, name_hint
 from psgdsim.base.grouping import group_pairs
-from psgdsim.base.io.file_list import checked
 from psgdsim.base.output.log import logger
 from psgdsim.base.output.wording import setting_advice
 from psgdsim.base.units import time_text
@@ -23,9 +22,11 @@ from psgdsim.report.plots.legends import is_unnamed, legend_below, mark_clipped_
 from psgdsim.report.plots.presence import draw_presence
 from psgdsim.report.plots.text import collapse_ranges, escape_label, keys_in_words, setting_label
 from psgdsim.report.series import AXIS_LABELS, MAX_POINTS, sizes_to_name
+from psgdsim.report.trace_file import read_trace
 from psgdsim.report.units import axis_time_unit
 from psgdsim.runs.results.provenance import provenance_warnings
 from psgdsim.runs.results.read import reading
+from psgdsim.runs.results.timeline import TRACE_FILE
 from psgdsim.scenario.experiment import MAX_FULL_TRACE_RANKS
 
 if TYPE_CHECKING:
@@ -243,8 +244,8 @@ def plot_timeline(
     """
     axes = new_axes(ax)
     try:
-        with reading(checked(result.folder / "trace.json")) as path:
-            trace = json.loads(path.read_bytes())
+        with reading(result.folder / TRACE_FILE):
+            trace = json.loads(read_trace(result.folder))
             if not isinstance(trace, dict) or "traceEvents" not in trace:
                 raise ValueError("expected a timeline")
     except FileNotFoundError:

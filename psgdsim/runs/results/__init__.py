@@ -9,7 +9,7 @@ evals.csv       one row per evaluation and model
 worker_evals.csv one row per evaluation, model and worker, with `evaluate.per_worker`
 links.csv       one row per link of the simulated network
 link_series.csv one row per span of time and link
-trace.json      the timeline, for Perfetto or chrome://tracing
+trace.json      the timeline, for Perfetto or chrome://tracing; for a sweep's run, `timeline` makes these two on demand
 params.npz      the final parameters, by name
 personal.npz    the clients' final local parameters and `worker.state`
 meaning.json    the names of classes and clients, the scales of a table, and the privacy spent
@@ -28,7 +28,6 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from operator import itemgetter
 from pathlib import Path
 from typing import Any
 
@@ -39,15 +38,12 @@ from psgdsim.base.io.csv_files import rows_to_csv, write_table
 from psgdsim.base.io.file_list import rewriting
 from psgdsim.base.io.model_metadata import METADATA_FILE as MEANING
 from psgdsim.base.io.model_metadata import ModelMetadata, TrainingStage
-from psgdsim.base.io.row_series import chain_rows, sorted_table
 from psgdsim.base.lazy import np
-from psgdsim.core.columns import STEP_COLUMNS
-from psgdsim.core.trace import LinkBin, LinkReport, Outcome, TraceEvent
-from psgdsim.core.views.rules import format_rank_list
-from psgdsim.runs.chrome_trace import chrome_trace, json_chunks
-from psgdsim.runs.results import network
+from psgdsim.core.trace import LinkReport, Outcome
+from psgdsim.runs.results import network, timeline
 from psgdsim.runs.results.read import StoredRun as StoredRun
 from psgdsim.runs.results.read import load_run as load_run
+from psgdsim.runs.results.step_table import write_steps
 from psgdsim.runs.results.summary import EVAL_COLUMNS, WORKER_COLUMNS, eval_rows, worker_rows
 
 
@@ -70,6 +66,8 @@ def write_outcome(
     on_written: Callable[[str], None] = lambda _: None,
     meaning: ModelMetadata | None = None,
     network_json: str | None = None,
+    *,
+    defers_timeline: bool = False,
 ) -> dict[str, OSError]:
     """Write all results except `scenario.yaml`: small, valuable files first and `summary.json` last.
 
@@ -82,12 +80,16 @@ def write_outcome(
         on_written: called with the name of each completed file.
         meaning: the model's metadata before the run.
         network_json: the content of `network.json`, if the run needs that file.
+        defers_timeline: whether to leave out the files that `timeline` makes on demand.
 
     Returns:
         The error for each file that could not be written, by file name.
     """
     missing: dict[str, OSError] = {}
-    for name, write in _file_writers(summary, outcome, log, meaning or ModelMetadata(), network_json).items():
+    writers = _file_writers(summary, outcome, log, meaning or ModelMetadata(), network_json)
+    if defers_timeline:
+        del writers[timeline.TRACE_FILE], writers[timeline.SERIES_FILE]
+    for name, write in writers.items():
         try:
             write(folder / name)
         except OSError as error:
@@ -114,20 +116,8 @@ def _file_writers(
         named = {name: trees.to_storable(array) for name, array in named_params(outcome.models)}
         write_atomically(path, lambda file: np.savez(file, **named))
 
-    def write_steps(path: Path) -> None:
-        columns, rows = sorted_table(chain_rows([*outcome.earlier_rows, outcome.rows]), itemgetter("step", "rank"))
-        write_table(path, list(dict.fromkeys([*STEP_COLUMNS, *columns])), rows)
-
-    def write_timeline(path: Path) -> None:
-        absences = () if outcome.membership is None else outcome.membership.absences(outcome.time)
-        views = [
-            TraceEvent("change", f"without {format_rank_list(ranks)}", start, end, 0) for start, end, ranks in absences
-        ]
-        trace = chrome_trace(
-            outcome.reports, [*outcome.network_events, *views], summary["world_size"], outcome.timeline_end
-        )
-        trace["otherData"]["dropped_events"] += outcome.dropped_network_events
-        write_atomically(path, lambda file: file.writelines(piece.encode() for piece in json_chunks(trace)))
+    def write_trace(path: Path) -> None:
+        write_atomically(path, lambda file: file.writelines(timeline.trace_chunks(outcome, summary["world_size"])))
 
     def write_log(path: Path) -> None:
         write_atomically(path, lambda file: file.writelines(f"{line}\n".encode() for line in log))
@@ -142,10 +132,10 @@ def _file_writers(
         "evals.csv": partial(_write_rows, EVAL_COLUMNS, model_evals),
         **({"worker_evals.csv": partial(_write_rows, WORKER_COLUMNS, per_worker)} if any(per_worker()) else {}),
         "links.csv": lambda path: write_text(path, rows_to_csv(LinkReport._fields, outcome.links)),
-        "steps.csv": write_steps,
-        "link_series.csv": lambda path: write_text(path, rows_to_csv(LinkBin._fields, outcome.link_bins)),
+        "steps.csv": partial(write_steps, outcome=outcome),
+        timeline.SERIES_FILE: lambda path: write_text(path, timeline.series_text(outcome)),
         **({network.FILE: partial(write_text, text=network_json)} if network_json else {}),
-        "trace.json": write_timeline,
+        timeline.TRACE_FILE: write_trace,
         "log.txt": write_log,
     }
 

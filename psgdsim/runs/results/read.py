@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Final
 from psgdsim.base.arrays import trees
 from psgdsim.base.errors import PsgdsimError, RunError, name_hint
 from psgdsim.base.io import checkpoint, personal_file
-from psgdsim.base.io.csv_files import read_table
+from psgdsim.base.io.csv_files import read_lines, read_table
 from psgdsim.base.io.file_list import DamagedFile, check_files, checked, read_list, suppress_unless_damaged
 from psgdsim.base.lazy import np
 from psgdsim.base.output.log import warn
@@ -25,7 +25,7 @@ from psgdsim.base.output.wording import cli_or_python
 from psgdsim.base.types import WORKER_STATE, PersonalParams
 from psgdsim.runs.migrate.summaries import upgrade_summary
 from psgdsim.runs.migrate.tables import upgrade_table
-from psgdsim.runs.results import backup, best
+from psgdsim.runs.results import backup, best, timeline
 from psgdsim.runs.results.frames import data_frame
 from psgdsim.runs.results.liveness import is_alive
 from psgdsim.scenario.stored import has_personal_models, scenario_data
@@ -127,6 +127,9 @@ class StoredRun:
     @cached_property
     def link_series(self) -> dict[str, np.ndarray]:
         """The columns of `link_series.csv`: link activity over time, one row per time span and link."""
+        if timeline.is_deferred(self.folder, timeline.SERIES_FILE):
+            self._warn_if_resumed(timeline.SERIES_FILE)
+            return read_lines(timeline.series_text(timeline.simulate_again(self)).splitlines())
         return self._read_table("link_series.csv")
 
     @cached_property
@@ -279,7 +282,7 @@ class StoredRun:
         """
         frames = {}
         for name in TABLES:
-            with suppress(MissingFile):
+            with suppress(MissingFile, timeline.LostTimeline):
                 frames[name] = data_frame(getattr(self, name))
         return frames
 
@@ -388,7 +391,7 @@ def load_run(folder: str | os.PathLike[str]) -> StoredRun:
 
 def _is_read_at_once(name: str) -> bool:
     """Whether a file describes the run, so that any reader may need it, and is small."""
-    return name.endswith((".json", ".yaml")) and name != "trace.json"
+    return name.endswith((".json", ".yaml")) and name != timeline.TRACE_FILE
 
 
 def _read_summary(path: Path) -> dict[str, Any]:

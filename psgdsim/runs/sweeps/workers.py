@@ -125,7 +125,7 @@ def build_request(job: SweepJob, mode: str, out: Path) -> RunRequest:
     written = write({**parse(job.written, "").data, "seed": job.resolved.seed})
     modules = unlisted_modules(job.resolved)
     request = RunRequest(job.text, written, mode, str(out.resolve()), hosts, job.reused_run.document(), modules=modules)
-    return request._replace(probe=None if job.probe is None else job.probe._asdict())
+    return request._replace(probe=None if job.probe is None else job.probe._asdict(), may_defer_timeline=True)
 
 
 def run_all(

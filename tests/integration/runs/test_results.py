@@ -113,7 +113,7 @@ def test_seconds_of_a_step_add_up_to_its_length(tiny: dict[str, Any], tmp_path: 
     steps = psgdsim.run(tiny, out=tmp_path / "run").steps
     spent = sum(steps[f"{name}_s"] for name in ("compute", "encode", "transfer", "wait"))
     first = steps["step"] == 1
-    np.testing.assert_allclose(spent[first], steps["time"][first], rtol=1e-9)
+    np.testing.assert_allclose(spent[first], steps["time"][first], rtol=0, atol=2e-9)
 
 
 def test_parameters_read_back_by_name(tiny: dict[str, Any], tmp_path: Path) -> None:

@@ -1,12 +1,13 @@
 from __future__ import annotations
 
 import csv
+import math
 from pathlib import Path
 
 import numpy as np
 import pytest
 
-from psgdsim.base.io.csv_files import dicts_to_csv, read_table, rows_to_csv
+from psgdsim.base.io.csv_files import dicts_to_csv, read_table, rows_to_csv, write_table
 
 
 def _through_a_file(folder: Path, text: str) -> dict[str, np.ndarray]:
@@ -59,3 +60,12 @@ def test_no_text_is_a_formula_and_all_come_back(text: str, tmp_path: Path) -> No
 
 def test_files_without_guards_are_read_as_they_are(tmp_path: Path) -> None:
     assert _through_a_file(tmp_path, "name\n=a\n'@b'\n")["name"].tolist() == ["=a", "'@b'"]
+
+
+@pytest.mark.parametrize("cell", [None, 1.5e-7, 2**70, math.nan, -math.inf, True, "null", "],[", np.float32(0.5)])
+def test_a_table_is_written_as_the_csv_module_reads_it(cell, tmp_path):
+    write_table(tmp_path / "table.csv", ["a", "b", "c"], [{"a": cell, "b": 1}, {"a": cell, "c": -2.5}])
+    with (tmp_path / "table.csv").open(newline="", encoding="utf-8") as file:
+        header, first, second = csv.reader(file)
+    assert (header, first[1:], second[1:]) == (["a", "b", "c"], ["1", ""], ["", "-2.5"])
+    assert first[0].replace("e-7", "e-07") == ("" if cell is None else str(cell))

@@ -1,0 +1,31 @@
+"""`steps.csv`: the order of its rows, and the digits of its numbers, which take most of a sweep's space."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from functools import partial
+from operator import itemgetter
+from pathlib import Path
+from typing import Final
+
+from psgdsim.base.io.csv_files import write_table
+from psgdsim.base.io.digits import rounded, shortest_float32
+from psgdsim.base.io.row_file import Row
+from psgdsim.base.io.row_series import chain_rows, sorted_table
+from psgdsim.core.columns import ACTIVITIES, STEP_COLUMNS
+from psgdsim.core.trace import Outcome
+
+DURATION_DECIMALS: Final = 9
+"""The time of an activity is written in whole nanoseconds, as on the timeline; the end of a step has all digits."""
+
+
+def write_steps(path: Path, outcome: Outcome) -> None:
+    """Write the table of a run's steps."""
+    columns, rows = ordered_steps(outcome)
+    durations = {f"{activity}_s": partial(rounded, decimals=DURATION_DECIMALS) for activity in ACTIVITIES}
+    write_table(path, list(dict.fromkeys([*STEP_COLUMNS, *columns])), rows, {**durations, "loss": shortest_float32})
+
+
+def ordered_steps(outcome: Outcome) -> tuple[list[str], Iterable[Row]]:
+    """Return the columns that a run's rows have, and the rows in the order of the table."""
+    return sorted_table(chain_rows([*outcome.earlier_rows, outcome.rows]), itemgetter("step", "rank"))
