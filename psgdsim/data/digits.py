@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import lru_cache
 from pathlib import Path
 
 from psgdsim.base.lazy import np
@@ -38,10 +39,17 @@ def digits(
     """
 
     def load(_seed: int) -> Dataset:
-        content = FILE.read(PATH)
-        rows = np.loadtxt(content.decode("ascii").splitlines(), delimiter=",", dtype=np.uint8)
+        rows = _parse_rows(FILE.read(PATH))
         images = scale_pixels(rows[:, :-1].reshape(-1, 8, 8), LARGEST_PIXEL, scale)
         data = split_rows_at(images, rows[:, -1].astype(np.int32), NUM_TRAIN, num_outputs=10)
         return preprocess_images(data, scale, standardize=standardize, crop=crop, flip=flip)
 
     return DatasetPart(load, Known("classes", NUM_TRAIN))
+
+
+@lru_cache(maxsize=1)
+def _parse_rows(content: bytes) -> np.ndarray:
+    """Return the pixels and the label of each digit; every run of a sweep asks for them."""
+    rows = np.loadtxt(content.decode("ascii").splitlines(), delimiter=",", dtype=np.uint8)
+    rows.flags.writeable = False
+    return rows

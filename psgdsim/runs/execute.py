@@ -201,5 +201,7 @@ def _reuse_entries(start: RunStart, outcome: Outcome) -> dict[str, str]:
 
 def _derived_settings(resolved: Scenario, built: Scenario) -> dict[str, Any]:
     """Return the settings that building the experiment has replaced."""
+    if built is resolved:
+        return {}
     before, after = non_default_settings(resolved), non_default_settings(built)
     return {key: after.get(key) for key in before | after if after.get(key) != before.get(key)}

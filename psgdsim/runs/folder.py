@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 from psgdsim import scenario
 from psgdsim.base.errors import PsgdsimError, RunError, explain_os_error
 from psgdsim.base.io import file_list
+from psgdsim.base.io.atomic import syncing_once
 from psgdsim.base.output.diagnostics import Diagnostic
 from psgdsim.base.output.log import logger
 from psgdsim.core import run_checkpoints
@@ -74,8 +75,9 @@ def create_run_folder(
         folder.mkdir(parents=True, exist_ok=True)
     with explain_os_error(f"{folder}: cannot write the run's results"):
         recovery.remove_drafts(folder)
-        identity.write(folder)
-        results.write_text(folder / AS_WRITTEN, start.scenario_text)
+        with syncing_once(folder):
+            identity.write(folder)
+            results.write_text(folder / AS_WRITTEN, start.scenario_text)
         results.write_text(folder / backup.SCENARIO, scenario.dump(experiment.scenario))  # now it can be resumed
         if (agreement := experiment.saved_agreement) is not None:
             results.write_text(folder / AGREEMENT_FILE, agreement.as_json().decode())

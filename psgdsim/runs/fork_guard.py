@@ -9,7 +9,6 @@ import json
 from collections.abc import Callable
 from pathlib import Path
 
-from psgdsim import scenario
 from psgdsim.base.errors import Interrupted, PsgdsimError, RunError, ScenarioError
 from psgdsim.base.output.log import logger
 from psgdsim.base.system.processes import after_fork, start_module
@@ -52,9 +51,8 @@ def simulate(
     reply = RunReply("the process that was to simulate has died")
     modules = unlisted_modules(resolved)
     warnings = [(warning.label, str(warning)) for warning in start.warnings]
-    request = RunRequest(
-        scenario.dump(resolved), start.scenario_text, "sim", str(folder), warnings=warnings, modules=modules
-    )
+    text = json.dumps(resolved.model_dump(mode="json"))
+    request = RunRequest(text, start.scenario_text, "sim", str(folder), warnings=warnings, modules=modules)
     with start_module(MODULE, FOLLOW_FLAG, variables=variables) as process:
         assert process.stdin is not None
         assert process.stdout is not None

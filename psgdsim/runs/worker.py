@@ -47,7 +47,7 @@ POLL_INTERVAL: Final = 1.0
 
 
 class RunRequest(NamedTuple):
-    """A run to execute: the scenario (resolved and as written), mode, folder, hosts and parts of `RunStart`.
+    """A run to execute: the scenario (resolved, as JSON; and as written), mode, folder, hosts and parts of `RunStart`.
 
     `modules` register parts of the scenario, and are not listed in `plugins`. `share` is a `budget.MachineShare`.
     `probe` is a `CodeProbe` as plain data, which the run stores. `may_defer_timeline` is as in `RunStart`.
@@ -146,7 +146,7 @@ def _handle_request(
     try:
         for module in request.modules:
             import_plugin(module, has_objects=True)
-        resolved = scenario.loads(request.text, request.out)
+        resolved = scenario.from_dict(json.loads(request.text))
         if request.mode != "real":  # the sweep cannot know the GPUs of a cluster's machines
             devices.prepare(resolved, is_real=False)
         failure = pins_digests(execute_request)(request, resolved, progress, stage, cache)

@@ -115,7 +115,7 @@ def from_dict(mapping: Mapping[str, Any], overrides: Iterable[str] = ()) -> Scen
 def read(source: Source | SourceWithObjects, overrides: Sequence[str] = ()) -> Scenario:
     """Return the scenario in an object, a mapping or a file; overrides and errors are as in `load`."""
     if isinstance(source, SourceWithObjects):
-        return read_as_written(source, overrides)[0]
+        return _read_written(source, overrides)[0]
     if isinstance(source, Scenario):
         return _reload_scenario(source, overrides, SourceWithObjects(source, {}))
     if isinstance(source, Mapping):
@@ -125,8 +125,7 @@ def read(source: Source | SourceWithObjects, overrides: Sequence[str] = ()) -> S
 
 def read_with_data(source: Source | SourceWithObjects, overrides: Sequence[str]) -> tuple[Scenario, dict[str, Any]]:
     """Return the same as `read_as_written`, with plain data instead of YAML."""
-    scenario, text = read_as_written(source, overrides)
-    return scenario, dict(parse(text, "<scenario>").data)
+    return _read_written(source, overrides)[:2]
 
 
 def read_as_written(source: Source | SourceWithObjects, overrides: Sequence[str] = ()) -> tuple[Scenario, str]:
@@ -134,19 +133,30 @@ def read_as_written(source: Source | SourceWithObjects, overrides: Sequence[str]
 
     The YAML has the standard spelling. A file that needs no change is returned verbatim, with comments.
     """
+    scenario, data, verbatim = _read_written(source, overrides)
+    return scenario, write(data) if verbatim is None else verbatim
+
+
+def _read_written(
+    source: Source | SourceWithObjects, overrides: Sequence[str]
+) -> tuple[Scenario, dict[str, Any], str | None]:
+    """Return a scenario, its data as written, and the text of its file if that needs no change."""
     wrapped = source if isinstance(source, SourceWithObjects) else SourceWithObjects(source, {})
     source = wrapped.source
     if isinstance(source, Scenario):
         scenario = _reload_scenario(source, overrides, wrapped)
-        return scenario, dump(scenario)
+        return scenario, scenario.model_dump(mode="json"), None
     if isinstance(source, Mapping):
         document, folder = _mapping_to_document(source), None
     else:
         path = _example_path(Path(source)) or Path(source)
         document, folder = parse(read_text(path), str(path)), path.parent
     is_whole = folder is not None and not overrides and not wrapped.changes_scenario and INCLUDE not in document.data
+    in_file = copy.deepcopy(document.data) if is_whole else None
     scenario = _load_document(document, overrides, folder, wrapped)
-    return scenario, document.text if is_whole and not document.is_respelled else _raw_yaml(document.data, scenario)
+    if in_file is not None and not document.is_respelled:
+        return scenario, in_file, document.text
+    return scenario, _plain_data(document.data, scenario), None
 
 
 def _reload_scenario(source: Scenario, overrides: Sequence[str], wrapped: SourceWithObjects) -> Scenario:
@@ -160,15 +170,15 @@ def _reload_scenario(source: Scenario, overrides: Sequence[str], wrapped: Source
     return _load_document(document, overrides, wrapped=replace(wrapped, objects=objects))
 
 
-def _raw_yaml(data: Mapping[str, Any], scenario: Scenario) -> str:
-    """Return raw data as YAML; a key whose value holds objects, such as a finished spec, is taken from the scenario."""
+def _plain_data(data: Mapping[str, Any], scenario: Scenario) -> dict[str, Any]:
+    """Return a copy of raw data; a key that holds objects, such as a finished spec, is taken from the scenario."""
     plain = {}
     for key, value in data.items():
         try:
             plain[key] = json.loads(json.dumps(value))
         except (TypeError, ValueError):
             plain |= scenario.model_dump(mode="json", include={key})
-    return write(plain)
+    return plain
 
 
 def _mapping_to_document(mapping: Mapping[str, Any]) -> YamlDocument:

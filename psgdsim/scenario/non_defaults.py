@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any
+from functools import lru_cache
+from typing import Any, Final
 
 from pydantic import BaseModel
 
 from psgdsim.scenario.schema import NO_EFFECT_KEYS, Scenario
 from psgdsim.scenario.spec import PARTITION, SITES, DataSpec, PartSpec, parameters_model
+
+MAX_CACHED_MODELS: Final = 256
 
 
 def non_default_settings(scenario: Scenario) -> dict[str, Any]:
@@ -33,9 +36,14 @@ def _without_defaults(value: Any, data: Any) -> Any:
 
 
 def _changed_fields(model: type[BaseModel], values: Mapping[str, Any], data: Mapping[str, Any]) -> dict[str, Any]:
-    changed = {}
+    changed, defaults = {}, _defaults(model)
     for name, value in sorted(values.items()):  # a later version may declare them in another order
-        default = model.model_fields[name].get_default(call_default_factory=True)
-        if name in data and default not in (value, data[name]):  # a default may be written with its unit
+        if name in data and defaults[name] not in (value, data[name]):  # a default may be written with its unit
             changed[name] = _without_defaults(value, data[name])
     return changed
+
+
+@lru_cache(maxsize=MAX_CACHED_MODELS)
+def _defaults(model: type[BaseModel]) -> dict[str, Any]:
+    """Return the default of each field; pydantic makes deep copies, or builds parts."""
+    return {name: field.get_default(call_default_factory=True) for name, field in model.model_fields.items()}

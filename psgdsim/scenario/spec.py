@@ -23,6 +23,7 @@ from pydantic import AfterValidator, BaseModel, Field, GetCoreSchemaHandler, Get
 from pydantic_core import CoreSchema, InitErrorDetails, PydanticCustomError, ValidationError, core_schema
 
 from psgdsim.base.errors import PsgdsimError, correct_typo, format_value, name_hint
+from psgdsim.base.grouping import ByIdentity
 from psgdsim.base.parts.registry import REQUIRED, PartParameter, PartRegistry, RegisteredPart
 from psgdsim.base.parts.settings import Label, Settings
 from psgdsim.base.user_code.own_objects import hashed_as
@@ -84,22 +85,30 @@ class PartSpec:
     def __repr__(self) -> str:
         return f"{self.kind}({', '.join(f'{name}={value!r}' for name, value in self.parameters.items())})"
 
-    def build(self, seed: int = 0) -> Any:
+    def build(self, seed: int | None = None) -> Any:
         """Call the factories of nested specs, then the part's own factory.
 
         Compiled functions belong to a model, an optimizer or a codec (see `jit.cached_jit`), so equal specs of
         such parts return the same object if the parts are built in. A user-defined factory is called every time.
 
         Args:
-            seed: determines what a user-defined factory draws from the global generators.
+            seed: determines what a user-defined factory draws from the global generators. None is as 0, for a caller
+                that only looks at what the part declares; a run does so dozens of times for its strategy.
 
         Raises:
             ValueError: the factory rejects the combination of parameters.
         """
-        if not _is_cacheable(self):
-            with self._seed_scope(seed):
-                return self.build_anew(seed)
+        if seed is None and _is_built_in_strategy(self):
+            return _build_to_inspect(ByIdentity(self))
+        if not self.is_shared:
+            with self._seed_scope(seed or 0):
+                return self.build_anew(seed or 0)
         return _build_cached(_SpecCacheKey(repr(self), tuple(spec.part for spec in iter_specs(self)), self))
+
+    @property
+    def is_shared(self) -> bool:
+        """Whether `build` returns the same object for equal specs, which then always behaves alike."""
+        return _is_cacheable(self)
 
     def _seed_scope(self, seed: int) -> AbstractContextManager[None]:
         return nullcontext() if _is_built_in(self.part) else repeatable_draws(self.part.factory, seed, self.part.family)
@@ -231,6 +240,11 @@ def _build_cached(recipe: _SpecCacheKey) -> Any:
     return built
 
 
+@lru_cache(maxsize=4)
+def _build_to_inspect(spec: ByIdentity[PartSpec]) -> Any:
+    return spec.value.build_anew()
+
+
 def iter_specs(value: Any) -> Iterator[PartSpec]:
     """Yield the specs in a value, including nested ones."""
     if isinstance(value, PartSpec):
@@ -252,6 +266,10 @@ def is_outdated(part: RegisteredPart) -> bool:
 def _is_built_in(part: RegisteredPart) -> bool:
     home: str = getattr(part.factory, "__globals__", {}).get("__name__", "")  # for a wrapper, its own module
     return home.startswith("psgdsim.")
+
+
+def _is_built_in_strategy(spec: PartSpec) -> bool:
+    return spec.part.family == "strategy" and all(_is_built_in(nested.part) for nested in iter_specs(spec))
 
 
 def _is_cacheable(value: Any) -> bool:

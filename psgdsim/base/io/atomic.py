@@ -18,6 +18,7 @@ from psgdsim.base.system import files
 _TEMP_NAME: Final = re.compile(r"\.(.+)\.[0-9a-f]{12}")
 
 _written: ContextVar[set[Path]] = ContextVar("written")
+_synced_later: ContextVar[Path] = ContextVar("synced_later")
 
 
 def write_atomically(
@@ -45,8 +46,19 @@ def write_atomically(
         temp_path.unlink(missing_ok=True)
         raise
     _written.get(set()).add(path)
-    if is_durable:
+    if is_durable and path.parent != _synced_later.get(None):
         files.sync_folder(path.parent)
+
+
+@contextmanager
+def syncing_once(folder: Path) -> Iterator[None]:
+    """Let the files that a block writes into a folder be durable only at its end, in any order; a disk takes long."""
+    token = _synced_later.set(folder)
+    try:
+        yield
+    finally:
+        _synced_later.reset(token)
+    files.sync_folder(folder)
 
 
 @contextmanager

@@ -33,7 +33,7 @@ from typing import Any
 
 from psgdsim.base.arrays import trees
 from psgdsim.base.io import personal_file
-from psgdsim.base.io.atomic import write_atomically
+from psgdsim.base.io.atomic import syncing_once, write_atomically
 from psgdsim.base.io.csv_files import rows_to_csv, write_table
 from psgdsim.base.io.file_list import rewriting
 from psgdsim.base.io.model_metadata import METADATA_FILE as MEANING
@@ -89,13 +89,14 @@ def write_outcome(
     writers = _file_writers(summary, outcome, log, meaning or ModelMetadata(), network_json)
     if defers_timeline:
         del writers[timeline.TRACE_FILE], writers[timeline.SERIES_FILE]
-    for name, write in writers.items():
-        try:
-            write(folder / name)
-        except OSError as error:
-            missing[name] = error
-        else:
-            on_written(name)
+    with syncing_once(folder):
+        for name, write in writers.items():
+            try:
+                write(folder / name)
+            except OSError as error:
+                missing[name] = error
+            else:
+                on_written(name)
     if missing:
         reasons = {name: error.strerror or str(error) for name, error in missing.items()}
         summary.setdefault("error", {"type": "OSError", "message": f"could not be written: {', '.join(reasons)}"})

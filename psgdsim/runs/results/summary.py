@@ -6,6 +6,7 @@ import math
 import platform
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from functools import cache
 from importlib import metadata
 from itertools import takewhile
 from typing import Any, Final, Literal
@@ -355,11 +356,14 @@ def _busiest_links(outcome: Outcome) -> dict[str, Any]:
 
 def software_versions() -> dict[str, str]:
     """Return the versions that a result may depend on."""
-    names = ("jax", "jaxlib", "numpy", "optax", "simpy")
-    installed = {name: metadata.version(name) for name in names}
     return {
         "psgdsim": __version__,
         "python": platform.python_version(),
-        **installed,
+        **{name: _installed_version(name) for name in ("jax", "jaxlib", "numpy", "optax", "simpy")},
         "platform": platform.platform(),
     }
+
+
+@cache
+def _installed_version(package: str) -> str:
+    return metadata.version(package)

@@ -29,7 +29,7 @@ def next_job(hosts: HostsFile, waiting: Iterable[SweepJob], running: Iterable[Sw
     job = next((job for job in waiting if job.num_ranks <= room), None)
     if job is None:
         return None
-    names = {host.name for host in place_ranks(scenario.loads(job.text), free)}
+    names = {host.name for host in place_ranks(scenario.from_dict(json.loads(job.text)), free)}
     group = replace(free, hosts=tuple(host for host in free.hosts if host.name in names or host is hosts.relay))
     return job._replace(hosts=group, text=_with_port_range(job.text))
 

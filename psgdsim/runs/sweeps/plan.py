@@ -25,6 +25,7 @@ from psgdsim.scenario.building.streams import scores_clients
 from psgdsim.scenario.cluster.hosts import HostsFile
 from psgdsim.scenario.cluster.placement import place_ranks
 from psgdsim.scenario.fitting.parts import check_fit
+from psgdsim.scenario.load import read_with_data
 from psgdsim.scenario.non_defaults import non_default_settings
 from psgdsim.scenario.reading.objects import SourceWithObjects
 from psgdsim.scenario.reading.timed_batch import has_unscaled_time
@@ -52,12 +53,12 @@ class SweepJob(NamedTuple):
     Args:
         name: the name of the run folder.
         settings: the overrides of the scenario, including `seed`.
-        text: the whole scenario, as JSON, which is YAML, too.
+        text: the whole scenario, as JSON.
         key: the key of the run's fingerprint (see `results.identity`).
         inputs: a hash of each file, folder and plugin that the run reads.
         num_ranks: the number of workers and servers.
         resolved: the validated scenario.
-        written: the scenario as the user wrote it, with all settings applied except the seed.
+        written: the scenario as the user wrote it, as plain data, with all settings applied except the seed.
         hosts: the machines assigned to the job, if any.
         values_key: the same for jobs that differ only in timing, and so have the same values; else empty.
         reused_run: the finished run whose work the job reuses.
@@ -72,7 +73,7 @@ class SweepJob(NamedTuple):
     inputs: Mapping[str, str]
     num_ranks: int
     resolved: Scenario
-    written: str
+    written: Mapping[str, Any]
     hosts: HostsFile | None = None
     values_key: str = ""
     reused_run: ReusedRun = ReusedRun()
@@ -102,7 +103,7 @@ class SweepVariant(NamedTuple):
 
     settings: Setting
     resolved: Scenario
-    written: str
+    written: Mapping[str, Any]
 
 
 ScenarioSource = Scenario | Mapping[str, Any] | str | Path | SourceWithObjects
@@ -225,7 +226,7 @@ def _expand_sweep(source: ScenarioSource, axes: Mapping[str, Sequence[str]]) -> 
 
 def _read_variant(source: ScenarioSource, section: Sweep, setting: Setting, *unlisted: str) -> SweepVariant:
     overrides = _general_first(as_overrides(section, setting))
-    resolved, written = scenario.read_as_written(source, [*overrides, *unlisted, "sweep=null"])
+    resolved, written = read_with_data(source, [*overrides, *unlisted, "sweep=null"])
     check_fit(resolved)
     return SweepVariant(setting, resolved, written)
 
@@ -271,7 +272,7 @@ def _all_invalid_error(reasons: Iterable[str]) -> ScenarioError:
 
 
 def _seeded_jobs(
-    resolved: Scenario, written: str, setting: Setting, seeds: Iterable[int], mode: str
+    resolved: Scenario, written: Mapping[str, Any], setting: Setting, seeds: Iterable[int], mode: str
 ) -> Iterator[SweepJob]:
     data, identity = resolved.model_dump(mode="json"), compute_identity(resolved, mode)
     shares_values = mode == "sim" and make_workload(resolved, "sim").can_share_values()
@@ -290,7 +291,7 @@ def _seeded_jobs(
 
 def simulation_job(source: ScenarioSource, setting: Setting, labels: Setting, seed: int) -> SweepJob:
     """Return the job that simulates a scenario with `setting`; the sweep's table shows `labels`."""
-    resolved, written = scenario.read_as_written(source, as_assignments(setting))
+    resolved, written = read_with_data(source, as_assignments(setting))
     return next(_seeded_jobs(resolved, written, labels, [seed], "sim"))
 
 
@@ -300,7 +301,7 @@ def job_from_settings(source: ScenarioSource, setting: Setting, mode: str, unlis
     The `unlisted` overrides apply too, but are not in the sweep's table.
     """
     changes = {key: value for key, value in setting.items() if not is_label(key)}
-    resolved, written = scenario.read_as_written(source, [*as_assignments(changes), *unlisted, "sweep=null"])
+    resolved, written = read_with_data(source, [*as_assignments(changes), *unlisted, "sweep=null"])
     return next(_seeded_jobs(resolved, written, setting, [0], mode))
 
 

@@ -21,7 +21,6 @@ from psgdsim.runs.sweeps.plan import SweepJob
 from psgdsim.runs.worker import MODULE, RunReply, RunRequest, execute_request
 from psgdsim.scenario.parts.local_code import context_with_digests
 from psgdsim.scenario.reading.user_parts import unlisted_modules
-from psgdsim.scenario.yaml.reader import parse
 from psgdsim.scenario.yaml.writer import write
 
 IDLE_PERIOD: Final = 0.25
@@ -122,7 +121,7 @@ class InlineWorker:
 def build_request(job: SweepJob, mode: str, out: Path) -> RunRequest:
     """Return the request that makes a worker process run a job."""
     hosts = None if job.hosts is None else job.hosts.document()
-    written = write({**parse(job.written, "").data, "seed": job.resolved.seed})
+    written = write({**job.written, "seed": job.resolved.seed})
     modules = unlisted_modules(job.resolved)
     request = RunRequest(job.text, written, mode, str(out.resolve()), hosts, job.reused_run.document(), modules=modules)
     return request._replace(probe=None if job.probe is None else job.probe._asdict(), may_defer_timeline=True)

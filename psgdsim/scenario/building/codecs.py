@@ -4,9 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import lru_cache
+from typing import Any
 
 from psgdsim.base.errors import CodecError, ScenarioError
+from psgdsim.base.grouping import ByIdentity
+from psgdsim.base.lazy import jax
 from psgdsim.base.types import Params
+from psgdsim.codecs.base import Codec
 from psgdsim.codecs.purity import check_purity
 from psgdsim.codecs.shapes import check_functions
 from psgdsim.core.task import Task
@@ -25,7 +30,15 @@ def check_codecs(scenario: Scenario, task: Task, params: Params) -> None:
                 raise CodecError("its message sizes depend on values; expected neither timed_as nor the model 'sized'")
             check_purity(codec, params)
     with _as_scenario_error(scenario, scenario.codec):
-        check_functions(task.codec, params)
+        check = _cached_check if scenario.codec.is_shared else _cached_check.__wrapped__
+        leaves, structure = jax.tree.flatten(params)
+        check(ByIdentity(task.codec), structure, tuple(leaves))
+
+
+@lru_cache(maxsize=16)
+def _cached_check(codec: ByIdentity[Codec], structure: Any, shapes: tuple[Any, ...]) -> None:
+    """Call `check_functions`, whose traces the runs of a sweep share."""
+    check_functions(codec.value, structure.unflatten(shapes))
 
 
 def _outermost_codecs(spec: PartSpec) -> Iterator[PartSpec]:

@@ -5,11 +5,12 @@ from __future__ import annotations
 import math
 from collections.abc import Sequence
 from dataclasses import replace
-from functools import partial
+from functools import lru_cache, partial
 from pathlib import Path
 from typing import Any
 
 from psgdsim.base.errors import ScenarioError, value_errors_as
+from psgdsim.base.grouping import ByIdentity
 from psgdsim.base.io.model_metadata import ModelMetadata
 from psgdsim.base.lazy import jax, np
 from psgdsim.data.array_samples import mean_answer_length
@@ -204,11 +205,19 @@ def _adapt_to_data(scenario: Scenario, model: Model, dataset: Dataset) -> Model:
     return _with_masked_loss(model, dataset) if dataset.has_masks and model.own_loss is None else model
 
 
+@lru_cache(maxsize=4)
+def _cached_plain(model: ByIdentity[Model], input_shape: tuple[int, ...], num_outputs: int) -> Model:
+    """Return `plain`, whose trace the runs of a sweep share."""
+    return plain(model.value, input_shape, num_outputs)
+
+
 def _prepare_model(scenario: Scenario, model: Model, dataset: Dataset) -> Model:
     if model.setup.prepare is None:
         if dataset.has_batches:
             raise ValueError("expected a PyTorch model, from from_torch, for data with collate_fn")
-        model = plain(model, dataset.input_shape, dataset.num_outputs)
+        is_shared = scenario.model.is_shared and model is scenario.model.build()
+        make_plain = _cached_plain if is_shared else _cached_plain.__wrapped__
+        model = make_plain(ByIdentity(model), tuple(dataset.input_shape), dataset.num_outputs)
         return model if model.setup.tuning == Tuning() else tuned(model, _describe_problem(scenario, model, dataset))
     model = model.setup.prepare(model, _describe_problem(scenario, model, dataset))
     _check_evaluation(scenario, model)

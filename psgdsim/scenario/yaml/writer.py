@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import json
+import math
 import os
+import re
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
@@ -18,6 +20,9 @@ _WIDTH: Final = 2**20
 
 _FLOW_CHARACTERS: Final = {*",[]{}"}
 """Characters that delimit flow collections unless quoted."""
+
+_NAME_OR_QUANTITY: Final = re.compile(r"([0-9][0-9.]* )?[A-Za-z][\w./]*", re.ASCII)
+"""Texts that need no quotes unless they are constants, such as `all_reduce` and `1 Gbit/s`."""
 
 _STRING_TAG: Final = "tag:yaml.org,2002:str"
 
@@ -106,7 +111,24 @@ def _iter_scalars(data: Any) -> Iterator[Any]:
 
 
 def _scalar_texts(scalars: Mapping[str, Any]) -> dict[str, str]:
-    """Format scalars as YAML, in a single dump because `ruamel.yaml` is slow per call."""
+    """Format scalars as YAML. Most need no `ruamel.yaml`, which is slower than a small run."""
+    # Spaces and line breaks beyond ASCII would not come back as they are unless they are escaped.
+    allows_unicode = all(value.isprintable() for value in scalars.values() if isinstance(value, str))
+    texts = {key: text for key, value in scalars.items() if (text := _simple_text(value)) is not None}
+    others = {key: value for key, value in scalars.items() if key not in texts}
+    return texts | _dump_scalars(others, allows_unicode=allows_unicode) if others else texts
+
+
+def _simple_text(value: Any) -> str | None:
+    """Return the YAML of a constant, a finite number, a name or a quantity; None for any other scalar."""
+    if type(value) is str:
+        return value if _NAME_OR_QUANTITY.fullmatch(value) and _is_plain(value) else None
+    is_number = type(value) is int or (type(value) is float and math.isfinite(value))
+    return json.dumps(value) if is_number or value is None or type(value) is bool else None
+
+
+def _dump_scalars(scalars: Mapping[str, Any], *, allows_unicode: bool) -> dict[str, str]:
+    """Format scalars in a single dump, because `ruamel.yaml` is slow per call."""
     from io import StringIO
 
     from ruamel.yaml import YAML
@@ -125,8 +147,7 @@ def _scalar_texts(scalars: Mapping[str, Any]) -> dict[str, str]:
     writer.Representer = Representer
     writer.default_flow_style = False
     writer.width = _WIDTH
-    # Spaces and line breaks beyond ASCII would not come back as they are unless they are escaped.
-    writer.allow_unicode = all(value.isprintable() for value in scalars.values() if isinstance(value, str))
+    writer.allow_unicode = allows_unicode
     stream = StringIO()
     writer.dump(list(scalars.values()), stream)
     return dict(zip(scalars, (line.removeprefix("- ") for line in stream.getvalue().split("\n")), strict=False))
