@@ -1,10 +1,10 @@
-"""How much faster are the engines `vectorized` and `arrivals first` than `event-driven`?
+"""How much faster are the engine `vectorized` and the tape than single calls?
 
     python benchmarks/engines.py [--workers 8,64] [--gradients 8192] [--models softmax,perceptron]
 
 Each scenario is simulated with `execution: batched` and with `execution: exact` in this process, both after a run that
 compiles. Tracing the batched programs is part of every run, so it is counted, and longer runs gain more. `ratio` is the
-CPU time of `event-driven` over that of the other engine; `wall_ratio` needs an idle machine. The softmax regression has
+CPU time of `exact` over that of `batched`; `wall_ratio` needs an idle machine. The softmax regression has
 650 parameters, and the perceptron 784-128-128-10 has 118,282. Prints JSON; times in seconds.
 """
 
@@ -33,6 +33,7 @@ def compare(strategy: dict[str, Any], model: str, num_workers: int, num_gradient
     fast, slow = simulate(scenario, batched), simulate(scenario, exact)
     return {
         "engines": [each.summary["engine"] for each in (fast, slow)],
+        "ways": fast.summary["ways"],
         "simulated_s": [each.summary["time_s"] for each in (fast, slow)],
         "cpu_s": [fast.cpu, slow.cpu],
         "ratio": slow.cpu / fast.cpu,

@@ -108,7 +108,6 @@ as in local SGD or gossip. Of federated clients, only those that train at the sa
 |---|---|
 | `event-driven` | each worker's state and gradient |
 | `vectorized` | each worker's state, twice |
-| `arrivals first` | each worker's parameters and codec state |
 | real ranks on one machine | each worker's parameters, optimizer state, codec state and gradient |
 
 Your own strategy can correct the count with `Steps.num_gradients` and `Models.has_own_copies`.

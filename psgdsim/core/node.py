@@ -29,9 +29,6 @@ from psgdsim.core.views.protocol import MembershipRequest, View
 ANY: Final = None
 """Receive from whichever rank comes first."""
 
-MAX_CHAINED: Final = 64
-"""The most calls that `Kernel.chained` is given at once."""
-
 
 @dataclass(frozen=True)
 class Kernel:
@@ -69,9 +66,6 @@ class Kernel:
         has_template: whether the last argument is meant to give only shapes and dtypes, so that a simulation may share
             one result among ranks that differ only in that argument. A trace must confirm that, unless the value is
             `unread`.
-        chained: for a `gradient` kernel `(state, *inputs) -> (number, state)`: `(state, [inputs, ...]) -> (numbers,
-            state)`, several consecutive calls with the same bits. A simulation then defers calls to compute them at
-            once.
         donating: the same bits as `function`, but may overwrite arguments that the program never uses again, except
             the models of a checkpoint. Real mode calls this variant unless earlier states are kept to save or repeat a
             step. A copy of the kernel with another `function` must replace this too.
@@ -99,7 +93,6 @@ class Kernel:
     on_host: Callable[..., Any] | None = None
     timed: tuple[int, ...] | None = None
     has_template: bool | Literal["unread"] = False
-    chained: Callable[..., Any] | None = None
     donating: Callable[..., Any] | None = None
     is_reduction: bool = False
     is_pure: bool | None = None

@@ -63,6 +63,28 @@ class TrainState(NamedTuple):
     learning_rate: Array
 
 
+@dataclass(frozen=True, kw_only=True)
+class StartKernel(Kernel):
+    """A kernel that returns a new `TrainState`. A simulation may compute its parts, with the rate as a value.
+
+    Args:
+        optimizer: has the learning rate of the new state.
+        draw: `(seed_offset) -> params`; None if the parameters are the kernel's argument.
+        begin: `(params, rate) -> TrainState`.
+    """
+
+    optimizer: Optimizer
+    draw: Kernel | None
+    begin: Kernel
+
+    def at_rate(self, rate: Array, call: Callable[[Kernel, tuple[Any, ...]], Any], arguments: tuple[Any, ...]) -> Any:
+        """Return the kernel's result with `rate` in place of the optimizer's; `call` computes a kernel."""
+        if self.draw is None:
+            return call(self.begin, (*arguments, rate))
+        seed_offset, own_rate = arguments
+        return call(self.begin, (call(self.draw, (seed_offset,)), rate if own_rate is None else np.float32(own_rate)))
+
+
 T = TypeVar("T")
 
 _NON_KERNEL_FIELDS: Final = frozenset({"schedule", "first_step", "postprocessors", "origin"})
@@ -238,16 +260,28 @@ class Task:
         # A prepared model compiles its own random part; its loaded weights must not become constants of a program.
         draw = cached_jit(model, new, shape, num_outputs) if model.setup.prepared is None else new
 
+        def initial_params(seed_offset: int) -> Params:
+            return draw(rng.key(self.seed, "init", seed_offset))
+
         def init(seed_offset: int, learning_rate: float | None) -> TrainState:
             rate = self.optimizer.learning_rate if learning_rate is None else learning_rate
-            return self._initial_state(draw(rng.key(self.seed, "init", seed_offset)), np.float32(rate))
+            return self._initial_state(initial_params(seed_offset), np.float32(rate))
 
-        return Kernel("init", init)
+        drawing = Kernel("init", initial_params)
+        return StartKernel("init", init, optimizer=self.optimizer, draw=drawing, begin=self._begin_kernel)
 
     @_shared_property
     def start(self) -> Kernel:
         """`(params) -> TrainState`: a model, or a part of a model, that begins at these parameters."""
-        return Kernel("start", lambda params: self._initial_state(params, np.float32(self.optimizer.learning_rate)))
+
+        def start(params: Params) -> TrainState:
+            return self._initial_state(params, np.float32(self.optimizer.learning_rate))
+
+        return StartKernel("start", start, optimizer=self.optimizer, draw=None, begin=self._begin_kernel)
+
+    @_shared_property
+    def _begin_kernel(self) -> Kernel:
+        return Kernel("start", self._initial_state)
 
     @_shared_property
     def gradients(self) -> Kernel:
@@ -323,11 +357,6 @@ class Task:
             return False
         primitives = (equation.primitive for equation in iter_equations(trace_train_loss(self.backward)))
         return jax.lax.conv_general_dilated_p in primitives
-
-    @_shared_property
-    def gains_from_loops(self) -> bool:
-        """Whether several steps take less time in one compiled loop than in separate calls."""
-        return self.model.facts.has_values and not (self.model.is_opaque or self.has_convolutions)
 
     @_shared_property
     def _training_kernels(self) -> dict[Hashable, Kernel]:

@@ -40,7 +40,7 @@ _NUMBER_TYPES = frozenset({int, float, bool})
 _ACTIVITY_INDEX = {activity: index for index, activity in enumerate(ACTIVITIES)}
 _IDLE = _ACTIVITY_INDEX["wait"]
 
-EngineName = Literal["event-driven", "vectorized", "arrivals first", "time only"]
+EngineName = Literal["event-driven", "vectorized", "time only"]
 """A simulation's engine (see docs/execution.md)."""
 
 TraceLevel = Literal["off", "steps", "full"]

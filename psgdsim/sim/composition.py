@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import cached_property, partial
 from typing import Any
@@ -31,9 +31,14 @@ from psgdsim.sim.vectorized.training import VectorizedTraining
 
 
 def run_vectorized(
-    experiment: Experiment, progress: ProgressCallback | None = None, journal: RunJournal | None = None
+    experiment: Experiment,
+    progress: ProgressCallback | None = None,
+    journal: RunJournal | None = None,
+    on_start: Callable[[VectorizedTraining], None] = lambda _: None,
 ) -> Outcome:
     """Run an experiment on the group clock if possible, and otherwise with the events of every rank.
+
+    `on_start` gets the training of each attempt.
 
     Raises:
         EngineNotApplicable: the workers do not all do the same, or the clock needs their values.
@@ -44,6 +49,7 @@ def run_vectorized(
         obstacle = "faults"  # so few workers get no estimates
     if not obstacle:
         training = VectorizedTraining(experiment, journal)
+        on_start(training)
         try:
             return _checked(GroupClockRun(experiment, progress, journal, training=training).run())
         except EngineNotApplicable as declined:
@@ -56,7 +62,9 @@ def run_vectorized(
         raise EngineNotApplicable(obstacle)
     if journal is not None and (line := slow_run_notice(experiment, obstacle, is_clock=True)):
         logger.info(line)
-    return _checked(_EventClock(VectorizedTraining(experiment, journal), progress, journal).run())
+    training = VectorizedTraining(experiment, journal)
+    on_start(training)
+    return _checked(_EventClock(training, progress, journal).run())
 
 
 def _checked(outcome: Outcome) -> Outcome:

@@ -7,14 +7,13 @@ so. All code that chooses a fast path calls `FastPath.applies`, so this table is
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Set
+from collections.abc import Callable, Set
 from dataclasses import dataclass
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from psgdsim.scenario.disturbances.changes import Jitter, PacketLoss
 from psgdsim.scenario.disturbances.faults import DisconnectEffect, Fault, KillEffect, ThrottleEffect
 from psgdsim.scenario.experiment import Experiment
-from psgdsim.scenario.non_defaults import non_default_settings
 from psgdsim.scenario.schema import Scenario
 from psgdsim.strategies.symmetric import Symmetric, has_built_in_programs
 
@@ -49,34 +48,7 @@ class FastPath:
         return next((condition.key for condition in keyed if condition.holds and not condition.holds(experiment)), "")
 
 
-# --- the scenario keys that arrivals first supports ---------------------------------------------------------------
-
-ARRIVALS_FIRST_KEYS: Final = frozenset({
-    "name", "seed", "world_size", "model", "data", "batch_size", "global_batch_size", "optimizer", "strategy", "codec",
-    "topology", "hosts", "compute", "timed_as", "on_nonfinite", "epochs", "max_steps", "target_accuracy", "target",
-    "evaluate", "checkpoint", "codec_rate", "server_rate", "trace", "plugins",
-    "sweep", "real", "execution", "max_time", "network.message_overhead.nbytes", "network.tcp", "network.replies",
-})  # fmt: skip
-"""Any other key must have its default."""
-
-
-def _sets_only(settings: Mapping[str, Any], keys: Set[str], prefix: str = "") -> bool:
-    """Return whether nested settings have only the given keys; `a` includes all keys `a.b`."""
-    for name, value in settings.items():
-        key = prefix + name
-        has_listed_parts = isinstance(value, dict) and any(listed.startswith(f"{key}.") for listed in keys)
-        if key not in keys and not (has_listed_parts and _sets_only(value, keys, f"{key}.")):
-            return False
-    return True
-
-
-def _has_equal_messages(experiment: Experiment) -> bool:
-    task = experiment.task
-    has_equal_batches = task.global_rows % experiment.world_size == 0
-    return has_equal_batches and task.codec.has_fixed_size and task.codec.unpack is None
-
-
-# --- the other conditions that take more than a line --------------------------------------------------------------
+# --- the conditions that take more than a line --------------------------------------------------------------------
 
 
 def has_steady_links(experiment: Experiment) -> bool:
@@ -178,6 +150,21 @@ def _has_repeating_rounds(experiment: Experiment) -> bool:
     return strategy.is_lock_step and strategy.steps.repeats_from is not None
 
 
+MAX_TAPED_PARAMETERS: Final = 2**17
+MAX_TAPED_WORK: Final = 2**24
+"""Beyond these, a gradient takes far longer than its call, and gains more from running beside others."""
+
+
+def _has_jax_model(experiment: Experiment) -> bool:
+    model = experiment.task.model
+    return model.facts.has_values and not model.is_opaque
+
+
+def _keeps_values_in_jax(experiment: Experiment) -> bool:
+    codec = experiment.task.codec
+    return not (experiment.strategy.needs.values or codec.is_on_host or codec.pack is not None)
+
+
 # --- the table ----------------------------------------------------------------------------------------------------
 
 KNOWN_SYMMETRY: Final = FastPathCondition(
@@ -185,7 +172,6 @@ KNOWN_SYMMETRY: Final = FastPathCondition(
     lambda run: is_symmetric(run) or (_has_uniform_workers(run) and has_built_in_programs(run.strategy)),
     "strategy",
 )
-_NO_TIMED_AS: Final = FastPathCondition("no `timed_as`", lambda run: run.large is None)
 _MAY_ROUND: Final = FastPathCondition(
     "no `execution: exact` or `Models.is_bitwise`",
     lambda run: run.scenario.execution != "exact" and not run.strategy.models.is_bitwise,
@@ -312,30 +298,17 @@ SKIPPING: Final = FastPath(
         FastPathCondition("for whole rounds, compute times without chance"),
     ),
 )
-FUSED_STEPS: Final = FastPath(
-    "fused steps",
-    "computes a worker's local steps between two messages in one compiled loop",
+TAPE: Final = FastPath(
+    "tape",
+    "records the kernel calls without values, and plays them in a compiled loop; a sweep plays them for each rate",
     (
-        FastPathCondition("a model that jax computes, without convolutions"),
-        FastPathCondition("batches of at most 1,024 samples, and neither `on_nonfinite` nor `shard`"),
-    ),
-)
-ARRIVALS_FIRST: Final = FastPath(
-    "arrivals first",
-    "finds when an asynchronous server gets each gradient, and then applies them in one compiled loop",
-    (
-        FastPathCondition("`Engines.arrivals_first`", lambda run: run.engines.arrivals_first is not None),
-        _NO_TIMED_AS,
         _MAY_ROUND,
+        FastPathCondition("a model that jax computes", _has_jax_model),
+        FastPathCondition("no `Needs.values`, and a codec that jax computes", _keeps_values_in_jax),
+        FastPathCondition("one CPU device, data in memory, and no convolutions"),
         FastPathCondition(
-            "no `faults` or `changes`; of `network` only `tcp`, `replies` and `message_overhead.nbytes`",
-            lambda run: _sets_only(non_default_settings(run.scenario), ARRIVALS_FIRST_KEYS),
+            f"at most {MAX_TAPED_PARAMETERS:,} parameters, and {MAX_TAPED_WORK:,} multiplications in a gradient"
         ),
-        FastPathCondition("no slow start", lambda run: not run.network.has_slow_start, "network.tcp"),
-        FastPathCondition("checkpoints take no time", lambda run: not run.times_checkpoints),
-        FastPathCondition("no rate for codecs", lambda run: run.codec_rate is None),
-        FastPathCondition("batches and messages of one size", _has_equal_messages),
-        FastPathCondition("messages meet on the server's link alone, and the workers' links have equal latency"),
         _PAYS_OFF,
     ),
 )
@@ -353,8 +326,7 @@ FAST_PATHS: Final = (
     SHORTCUTS,
     GROUP_CLOCK,
     SKIPPING,
-    FUSED_STEPS,
-    ARRIVALS_FIRST,
+    TAPE,
     SIDE_BY_SIDE,
 )
 

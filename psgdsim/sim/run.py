@@ -6,12 +6,14 @@ import gc
 import math
 import warnings
 import zlib
+from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
 from typing import Final
 
 from psgdsim.base.arrays.per_rank import EngineNotApplicable
 from psgdsim.base.errors import (
+    CodecError,
     Interrupted,
     ProgramError,
     ScenarioError,
@@ -31,10 +33,10 @@ from psgdsim.core.trace import EngineName, Outcome, ProgressCallback, RunJournal
 from psgdsim.scenario import dump
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.sim import fast_paths
-from psgdsim.sim.arrivals_first import run as arrivals_first
 from psgdsim.sim.composition import run_vectorized
 from psgdsim.sim.forecast import EVERY_PROGRAM, least_time_notice, slow_run_notice
 from psgdsim.sim.group_clock.run import GroupClockRun
+from psgdsim.sim.other_rates import KeptRun
 from psgdsim.sim.recovery.resuming import (
     has_different_calls,
     has_different_timing,
@@ -50,6 +52,9 @@ from psgdsim.sim.values.devices import DeviceMesh
 from psgdsim.sim.values.evaluations import SimEvaluations
 from psgdsim.sim.values.memory import check_engine_memory
 from psgdsim.sim.values.shapes import ShapeBackend
+from psgdsim.sim.values.tape.backend import TapeBackend
+from psgdsim.sim.values.tape.choice import create_tape
+from psgdsim.sim.values.tape.recording import TapedRun
 from psgdsim.strategies.symmetric import has_built_in_programs
 
 FEW_GRADIENTS: Final = 1_000
@@ -64,9 +69,15 @@ FEW_VALUES: Final = 2**26
 MANY_NBYTES: Final = 2**31
 """Up to this size of all ranks' models [byte], the event-driven engine gives a PyTorch model the most cores."""
 
+OnStart = Callable[[TapedRun], None]
+"""Gets the engine of each attempt, before that runs."""
+
 
 def run_sim(
-    experiment: Experiment, progress: ProgressCallback | None = None, journal: RunJournal | None = None
+    experiment: Experiment,
+    progress: ProgressCallback | None = None,
+    journal: RunJournal | None = None,
+    kept: KeptRun | None = None,
 ) -> Outcome:
     """Run an experiment in virtual time.
 
@@ -74,15 +85,20 @@ def run_sim(
         experiment: the experiment to run.
         progress: called after every step of the first counting rank; from step 1 again if an engine is abandoned.
         journal: writes intermediate results periodically.
+        kept: keeps the run for other learning rates, or has kept it at another rate.
 
     Returns:
         The outcome; `error` holds a program's error, if any.
     """
     keep_freed_memory()
-    outcome = _run_fastest_engine(experiment, progress, journal)
+    if kept is not None and (repeated := kept.repeat(experiment, journal)) is not None:
+        return repeated
+    outcome = _run_fastest_engine(experiment, progress, journal, kept)
     if (host := experiment.task.model.host) is not None and host.device != "cpu":
         outcome.devices = [host.device]
     _add_fault_free_baseline(experiment, outcome)
+    if kept is not None:
+        kept.keep(experiment, outcome)
     return outcome
 
 
@@ -133,14 +149,14 @@ def _run_fault_free(experiment: Experiment, outcome: Outcome) -> Outcome | None:
 
 
 def _run_fastest_engine(
-    experiment: Experiment, progress: ProgressCallback | None, journal: RunJournal | None
+    experiment: Experiment, progress: ProgressCallback | None, journal: RunJournal | None, kept: KeptRun | None
 ) -> Outcome:
     if experiment.task.schedule.last_step == 0:
         return evaluate_only(experiment, journal)
     if processes.is_distributed():
         return _label_engine("vectorized", _run_distributed(_prepare_resume(experiment, journal), progress, journal))
     if experiment.task.model.facts.has_values:
-        train = partial(_train, progress=progress, journal=journal)
+        train = partial(_train, progress=progress, journal=journal, kept=kept)
         return train_to_target(train, _prepare_resume(experiment, journal), journal)
     result = _run_on_group_clock(experiment, progress, journal)
     if isinstance(result, Outcome):
@@ -148,26 +164,42 @@ def _run_fastest_engine(
     return _run_event_driven(_prepare_resume(experiment, journal), progress, journal, obstacle=result)
 
 
-def _train(experiment: Experiment, progress: ProgressCallback | None, journal: RunJournal | None) -> Outcome:
-    """Run a model with values on a faster engine, or else on the event-driven one."""
-    failure = ""
-    if (engine := _choose_faster_engine(experiment)) is not None:
-        check_engine_memory(experiment, engine)
-        result = _try_engine(engine, experiment, progress, journal)
+def _train(
+    experiment: Experiment, progress: ProgressCallback | None, journal: RunJournal | None, kept: KeptRun | None
+) -> Outcome:
+    """Run a model with values, vectorized if possible.
+
+    Vectorized workers and a tape compute many steps before they see an error. The run is then repeated call by call,
+    so that the error names the rank and the time, and the results end there.
+    """
+    on_start: OnStart = (lambda _: None) if kept is None else partial(kept.follow, experiment)
+    error = None
+    if _is_vectorized(experiment):
+        check_engine_memory(experiment, "vectorized")
+        result = _try_vectorized(experiment, progress, journal, on_start)
         if isinstance(result, Outcome):
-            return _label_engine(engine, result)
-        failure = result
-        gc.collect()  # free the abandoned run's deferred computations and arrays before the next run starts
-        if journal is not None:
-            journal.discard_results()
-    saved = experiment.resumed
-    if saved is not None and (is_vectorized_checkpoint(saved) or arrivals_first.wrote_checkpoint(saved)):
-        reason = "the engine that wrote the checkpoint cannot continue this run"
-        experiment = _drop_checkpoint(experiment, journal, reason)
+            return _label_engine("vectorized", result)
+        error = result
+        experiment = _start_again(experiment, journal)
+    elif experiment.resumed is not None and is_vectorized_checkpoint(experiment.resumed):
+        experiment = _start_again(experiment, journal)
     check_engine_memory(experiment, "event-driven")
-    outcome = _run_event_driven(experiment, progress, journal)
-    _warn_engine_failed(failure, engine, outcome)
+    tape = create_tape(experiment) if error is None and _repays_compilation(experiment) else None
+    outcome = _run_event_driven(experiment, progress, journal, tape=tape, on_start=on_start)
+    if tape is not None and isinstance(outcome.error, CodecError):
+        outcome = _run_event_driven(_start_again(experiment, journal), progress, journal, on_start=on_start)
+    _check_engine_error(experiment, "vectorized", error, outcome)
     return outcome
+
+
+def _start_again(experiment: Experiment, journal: RunJournal | None) -> Experiment:
+    """Discard what an engine has computed, and return the experiment for another engine."""
+    gc.collect()  # free the abandoned run's deferred computations and arrays before the next run starts
+    if experiment.resumed is not None:
+        return _drop_checkpoint(experiment, journal, "the engine that wrote the checkpoint cannot continue this run")
+    if journal is not None:
+        journal.discard_results()
+    return experiment
 
 
 def _run_on_group_clock(
@@ -195,23 +227,31 @@ def _run_on_group_clock(
 
 
 def _run_event_driven(
-    experiment: Experiment, progress: ProgressCallback | None, journal: RunJournal | None, obstacle: str = ""
+    experiment: Experiment,
+    progress: ProgressCallback | None,
+    journal: RunJournal | None,
+    *,
+    obstacle: str = "",
+    tape: TapeBackend | None = None,
+    on_start: OnStart = lambda _: None,
 ) -> Outcome:
     """Run the program of every rank, event by event; the key `obstacle` has ruled out the group clock."""
     if journal is not None and (line := slow_run_notice(experiment, obstacle) or _slow_faults_notice(experiment)):
         logger.info(line)
-    outcome = Simulation(experiment, progress, journal).run()
+    simulation = Simulation(experiment, progress, journal, values=tape)
+    on_start(simulation)
+    outcome = simulation.run()
     return _label_engine("event-driven" if experiment.task.model.facts.has_values else "time only", outcome)
 
 
 def _slow_faults_notice(experiment: Experiment) -> str | None:
     """Return a notice if only its faults keep a run with values from a faster engine, and that makes it slow."""
-    if not (experiment.faults and experiment.task.model.facts.has_values) or _faster_engine_of_new_run(experiment):
+    if not (experiment.faults and experiment.task.model.facts.has_values) or _vectorizes_new_run(experiment):
         return None
     undisturbed = replace(experiment, faults=(), scenario=experiment.scenario.model_copy(update={"faults": ()}))
     num_updates = experiment.world_size * experiment.expected_steps / experiment.strategy.steps.period
     notice = least_time_notice(experiment, "faults", EVERY_PROGRAM, 0, num_updates)
-    return notice if _faster_engine_of_new_run(undisturbed) else None
+    return notice if _vectorizes_new_run(undisturbed) else None
 
 
 def _prepare_resume(experiment: Experiment, journal: RunJournal | None) -> Experiment:
@@ -233,27 +273,20 @@ def _prepare_resume(experiment: Experiment, journal: RunJournal | None) -> Exper
     return replace(experiment, task=replace(experiment.task, schedule=schedule))
 
 
-def _try_engine(
-    engine: EngineName, experiment: Experiment, progress: ProgressCallback | None, journal: RunJournal | None
-) -> Outcome | str:
-    """Return a faster engine's outcome or error message; the message is empty if the engine does not apply.
-
-    After an error, too, the event-driven engine repeats the run, because that engine's errors name the rank and the
-    step.
-    """
-    run = run_vectorized if engine == "vectorized" else arrivals_first.run
+def _try_vectorized(
+    experiment: Experiment, progress: ProgressCallback | None, journal: RunJournal | None, on_start: OnStart
+) -> Outcome | BaseException | None:
+    """Return the vectorized engine's outcome, or its error; None if the engine does not apply."""
     try:
-        outcome = run(experiment, progress, journal)
+        outcome = run_vectorized(experiment, progress, journal, on_start)
     except EngineNotApplicable as declined:
-        return _cause_message(declined)
-    except Exception as error:
+        return declined.__cause__
+    except Exception as error:  # the user's model may raise anything; `_check_engine_error` tells that from a bug
         is_refused = isinstance(error, ScenarioError) and experiment.resumed is not None
         if is_refused or isinstance(error, Standstill):
             raise
-        return format_error(error)
-    if isinstance(outcome.error, Interrupted | Standstill | TargetPassed | None):
-        return outcome
-    return format_error(outcome.error)
+        return error
+    return outcome if isinstance(outcome.error, Interrupted | Standstill | TargetPassed | None) else outcome.error
 
 
 def _cause_message(declined: EngineNotApplicable) -> str:
@@ -263,12 +296,24 @@ def _cause_message(declined: EngineNotApplicable) -> str:
     return format_error(declined.__cause__)
 
 
-def _warn_engine_failed(failure: str, engine: EngineName | None, repeated: Outcome) -> None:
-    """Warn of an engine's error that the repeated run does not have, which may indicate a bug in the engine."""
-    if failure and repeated.error is None:
-        message = f"the engine {engine!r} failed, so {repeated.engine!r} computed the run; the error was: {failure}"
-        logger.debug(message)
-        warnings.warn(message, RuntimeWarning, stacklevel=2)
+def _check_engine_error(
+    experiment: Experiment, engine: EngineName, error: BaseException | None, repeated: Outcome
+) -> None:
+    """Raise an engine's error that the repeated run does not have, which is a bug of psgdsim.
+
+    A user's program may instead have done what its `Engines` rule out. An update may overflow in only one rounding.
+    """
+    if repeated.error is not None or isinstance(error, CodecError | Standstill | ScenarioError | None):
+        return
+    if has_built_in_programs(experiment.strategy):
+        error.add_note(
+            f"the engine {engine!r} has failed where {repeated.engine!r} has not; execution: exact avoids it"
+        )
+        raise error
+    failure = format_error(error)
+    message = f"the engine {engine!r} failed, so {repeated.engine!r} computed the run; the error was: {failure}"
+    logger.debug(message)
+    warnings.warn(message, RuntimeWarning, stacklevel=2)
 
 
 def _drop_checkpoint(experiment: Experiment, journal: RunJournal | None, reason: str) -> Experiment:
@@ -314,7 +359,7 @@ def run_clock(experiment: Experiment) -> Outcome:
             return _label_engine("time only", outcome)
     outcome = run_sim(experiment)
     if not isinstance(error, ProgramError | None):  # `ShapeBackend` raises that where values are needed
-        _warn_engine_failed(format_error(error), "time only", outcome)
+        _check_engine_error(experiment, "time only", error, outcome)
     return outcome
 
 
@@ -350,45 +395,32 @@ def pays_off(num_ranks: int, num_gradients: float, num_parameters: int = 0, task
     return num_ranks * sum(math.prod(leaf.shape) for leaf in jax.tree.leaves(task.backward.shapes)) > FEW_VALUES
 
 
-def _choose_faster_engine(experiment: Experiment) -> EngineName | None:
-    """Return the engine to try before the event-driven one; None if none applies or pays off."""
+def _repays_compilation(experiment: Experiment) -> bool:
+    num_gradients = experiment.world_size * experiment.expected_steps
+    return pays_off(experiment.num_ranks, num_gradients, experiment.task.model.facts.least_values, experiment.task)
+
+
+def _is_vectorized(experiment: Experiment) -> bool:
+    """Return whether to try the vectorized engine before the event-driven one."""
     saved = experiment.resumed
     if saved is None:
-        return _faster_engine_of_new_run(experiment)
-    if arrivals_first.wrote_checkpoint(saved):  # only the engine that wrote a checkpoint can read it
-        return "arrivals first" if fast_paths.ARRIVALS_FIRST.applies(experiment) else None
-    if is_vectorized_checkpoint(saved):
-        return "vectorized" if fast_paths.VECTORIZED.applies(experiment) else None
-    if _faster_engine_of_new_run(experiment) is not None:
+        return _vectorizes_new_run(experiment)
+    if is_vectorized_checkpoint(saved):  # only the engine that wrote a checkpoint can read it
+        return fast_paths.VECTORIZED.applies(experiment)
+    if _vectorizes_new_run(experiment):
         logger.info("the event-driven engine wrote the checkpoint and continues; a faster one may round otherwise")
-    return None
+    return False
 
 
-def _faster_engine_of_new_run(experiment: Experiment) -> EngineName | None:
+def _vectorizes_new_run(experiment: Experiment) -> bool:
     task = experiment.task
-    is_vectorized = fast_paths.VECTORIZED.applies(experiment)
-    if not (is_vectorized or fast_paths.ARRIVALS_FIRST.applies(experiment)):
-        return None
-    is_wide = is_vectorized and experiment.num_ranks > FEW_RANKS
-    if is_vectorized and not is_wide and _prefers_fused_steps(experiment):
-        return None
+    if not fast_paths.VECTORIZED.applies(experiment):
+        return False
     # A PyTorch model gets the most cores from the event-driven engine, as long as all its copies fit into memory.
-    if task.model.is_opaque and not is_wide and experiment.num_ranks * sum(task.backward.leaf_nbytes) <= MANY_NBYTES:
-        return None
-    num_gradients = experiment.world_size * experiment.expected_steps
-    if not pays_off(experiment.num_ranks, num_gradients, task.model.facts.least_values, task):
-        return None
-    return "vectorized" if is_vectorized else "arrivals first"
-
-
-def _prefers_fused_steps(experiment: Experiment) -> bool:
-    """Return whether few workers take local steps, which the event-driven engine computes faster, a round at once.
-
-    Plain local SGD is an exception, because another engine would round its results differently.
-    """
-    strategy = experiment.strategy
-    is_plain = not (strategy.steps.has_own_optimizer or experiment.large or strategy.recovery.elasticity)
-    return strategy.steps.period > 1 and has_built_in_programs(strategy) and not is_plain
+    is_narrow = experiment.num_ranks <= FEW_RANKS
+    if task.model.is_opaque and is_narrow and experiment.num_ranks * sum(task.backward.leaf_nbytes) <= MANY_NBYTES:
+        return False
+    return _repays_compilation(experiment)
 
 
 def _run_distributed(experiment: Experiment, progress: ProgressCallback | None, journal: RunJournal | None) -> Outcome:

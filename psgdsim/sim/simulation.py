@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterator
 from typing import Any, ClassVar
 
 from psgdsim.base.errors import Interrupted, PeerLost
@@ -18,7 +18,7 @@ from psgdsim.sim.disturbances.cluster import SimCluster
 from psgdsim.sim.disturbances.faults import SimFaultInjector
 from psgdsim.sim.gc_tuning import reduced_gc
 from psgdsim.sim.node.deadlock import deadlock_error
-from psgdsim.sim.node.outcome import collect_outcome
+from psgdsim.sim.node.outcome import add_models, collect_outcome
 from psgdsim.sim.node.programs import ProgramSupervisor
 from psgdsim.sim.node.sim_node import SimNode
 from psgdsim.sim.node.steps import ScoreCallback, StepEndHandler
@@ -37,13 +37,15 @@ from psgdsim.sim.skipping import StepSkipper, omit_skipped_steps
 from psgdsim.sim.timed_as import create_coupling
 from psgdsim.sim.timed_as.coupling import ModelCoupling
 from psgdsim.sim.unsupported import check_sim_support
-from psgdsim.sim.values import ValueBackend
+from psgdsim.sim.values import Value, ValueBackend
 from psgdsim.sim.values.async_torch import AsyncTorchBackend
 from psgdsim.sim.values.eager import EagerBackend
 from psgdsim.sim.values.evaluations import SimEvaluations
 from psgdsim.sim.values.fork_pool import num_processes, use_fork_pool
 from psgdsim.sim.values.parallel import ParallelBackend
 from psgdsim.sim.values.shapes import ShapeBackend
+from psgdsim.sim.values.tape.backend import TapeBackend
+from psgdsim.sim.values.tape.recording import RecordedCell
 
 
 def _choose_backend(experiment: Experiment) -> ValueBackend:
@@ -107,6 +109,7 @@ class Simulation:
     def _wire_values(self, values: ValueBackend) -> None:
         self.values = values
         self.has_values = not isinstance(values, ShapeBackend)
+        self.tape = values if isinstance(values, TapeBackend) else None
         self.sizes = FrameSizeCache()
         self.late_checks = DeferredChecks()
         self.personal = PersonalModels()
@@ -115,6 +118,7 @@ class Simulation:
     def _wire_results(self) -> None:
         self.resuming = ResumeManager(self.experiment, self.values, self._journal)
         self.evaluations = SimEvaluations(self.experiment, self._journal, self.resuming.saved_evals)
+        self.resuming.before_saving = self.late_checks.finish
 
     def _wire_ranks(self, progress: ProgressCallback | None, verdict: ScoreCallback | None) -> None:
         experiment = self.experiment
@@ -152,6 +156,22 @@ class Simulation:
         if self.skipping is not None:
             task = omit_skipped_steps(task, node)
         return program(node, task)
+
+    # --- recording --------------------------------------------------------------------------------------------
+
+    def keep_rows(self) -> None:
+        """Keep all rows and their tensors in memory, for `recorded_cells`."""
+        self.resuming.archive.file = None
+
+    def recorded_cells(self, outcome: Outcome) -> Iterator[RecordedCell]:
+        """Yield the cells of the outcome's rows that have come from tensors."""
+        for node, report in zip(self.nodes, outcome.reports, strict=True):
+            for logged, row in zip(node.log.rows, report.rows, strict=True):
+                yield from [(row, name, value) for name, value in logged.items() if isinstance(value, Value)]
+
+    def add_models(self, outcome: Outcome) -> None:
+        """Fill in the final models, their digests and their drift."""
+        add_models(self, outcome)
 
     # --- running ----------------------------------------------------------------------------------------------
 

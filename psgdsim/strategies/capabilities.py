@@ -15,7 +15,6 @@ from psgdsim.core.privacy import PrivacyBudget
 from psgdsim.core.task import Task
 from psgdsim.core.views.rules import Elasticity
 from psgdsim.data.blocks.assignment import Redundancy, num_holders
-from psgdsim.strategies.async_updates import AsyncUpdates
 
 _NEGLIGIBLE_REST: Final = 0.025
 """An epoch leaves out this share of the samples at most, as `drop_last` does, so that it ends with a step."""
@@ -352,9 +351,6 @@ class Engines:
             `range(node.world_size)` with `recv_each`, and replies with `send_each`. No program reads a number or the
             time. A simulation may then run the program once for all workers. It detects a violation, but must then
             restart.
-        arrivals_first: set only if the programs do exactly what `AsyncUpdates` describes. A simulation may then compute
-            the result without running the programs.
     """
 
     vectorized: bool = False
-    arrivals_first: AsyncUpdates | None = None

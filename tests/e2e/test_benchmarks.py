@@ -66,9 +66,9 @@ def notices(text):
 
 
 def engines(rows):
-    assert [row["engines"][0] for row in rows] == ["vectorized", "vectorized", "arrivals first"]
+    assert [row["engines"][0] for row in rows] == ["vectorized", "vectorized", "event-driven"]
     for row in rows:
-        assert row["engines"][1] == "event-driven"
+        assert (row["engines"][1], "tape" in row["ways"]) == ("event-driven", True)
         assert row["simulated_s"][0] == pytest.approx(row["simulated_s"][1], rel=1e-9)
 
 

@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 from builders.scenarios import small_scenario, star
+from instruments.run_folders import way_of_values
 
 import psgdsim
 from psgdsim.base.errors import PsgdsimError, ScenarioError
@@ -100,14 +101,14 @@ def test_the_vectorized_engine_resumes_bit_for_bit(name: str, tmp_path: Path, mo
 
 
 @pytest.mark.parametrize("trace", ["full", "off"])
-def test_arrivals_first_resumes_bit_for_bit(trace: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_tape_resumes_bit_for_bit(trace: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("psgdsim.sim.run.FEW_RANKS", 0)
     scenario, short = {**SCENARIO, **CHANGES["asynchronous"], "codec_rate": None, "trace": trace}, tmp_path / "short"
     psgdsim.run(scenario | {"checkpoint": None}, out=tmp_path / "unsaved")
     psgdsim.run(scenario | {"max_steps": 5}, out=short)
     psgdsim.resume(short, overrides="max_steps=12")
     twice = interrupted(short, 8)
-    assert psgdsim.resume(twice).summary["engine"] == "arrivals first"
+    assert way_of_values(psgdsim.resume(twice).summary) == "tape"
     assert "computed from the start" not in (twice / "log.txt").read_text(encoding="utf-8")
     for file in (file for file in FILES if (tmp_path / "unsaved" / file).exists()):
         assert len({(folder / file).read_bytes() for folder in (tmp_path / "unsaved", short, twice)}) == 1, file
@@ -124,7 +125,7 @@ def test_a_vectorized_run_is_extended_also_by_a_time_limit(tmp_path: Path, monke
     assert "computed from the start" not in (short / "log.txt").read_text(encoding="utf-8")
 
 
-@pytest.mark.parametrize(("name", "engine"), [("ring", "vectorized"), ("asynchronous", "arrivals first")])
+@pytest.mark.parametrize(("name", "engine"), [("ring", "vectorized"), ("asynchronous", "tape")])
 def test_saving_does_not_change_the_engine(name: str, engine: str, tmp_path: Path) -> None:
     steps = FEW_GRADIENTS // SCENARIO["world_size"] + 1
     saving = {"checkpoint": {"every": "100 steps", "keep": 10}, "evaluate": {"every": None}, "trace": "steps"}
@@ -132,14 +133,15 @@ def test_saving_does_not_change_the_engine(name: str, engine: str, tmp_path: Pat
     unsaved = psgdsim.run(scenario | {"checkpoint": None}, out=tmp_path / "unsaved")
     saved = psgdsim.run(scenario, out=tmp_path / "saved")
     for run in saved, psgdsim.resume(interrupted(saved.folder, 200)):
-        assert (run.summary["engine"], run.summary["params_sha256"]) == (engine, unsaved.summary["params_sha256"])
+        assert (way_of_values(run.summary), run.summary["params_sha256"]) == (engine, unsaved.summary["params_sha256"])
 
     psgdsim.run(scenario | {"max_steps": steps - 1}, out=tmp_path / "short")
     extended = psgdsim.resume(tmp_path / "short", overrides=f"max_steps={steps}")
     assert extended.summary["engine"] == "event-driven"
     assert extended.summary["time_s"] == pytest.approx(unsaved.summary["time_s"], rel=1e-9)
     assert extended.summary["final"]["train_loss"] == pytest.approx(unsaved.summary["final"]["train_loss"], rel=1e-2)
-    assert "a faster one may round otherwise" in (extended.folder / "log.txt").read_text(encoding="utf-8")
+    is_said = "a faster one may round otherwise" in (extended.folder / "log.txt").read_text(encoding="utf-8")
+    assert is_said is (engine == "vectorized")
 
 
 @pytest.mark.parametrize("unsaid", [{}, UNSAID], ids=["plain", "a value that is not in the state"])

@@ -71,8 +71,7 @@ USED = {
     fast_paths.VECTORIZED: "ring",
     fast_paths.SHORTCUTS: "elastic",
     fast_paths.SKIPPING: "local",
-    fast_paths.FUSED_STEPS: "fedavg",
-    fast_paths.ARRIVALS_FIRST: "async_server",
+    fast_paths.TAPE: "async_server",
     fast_paths.SIDE_BY_SIDE: "gossip",
 }
 """For each way that can be switched off, a strategy that must use it."""
@@ -147,10 +146,10 @@ def assert_same_models(got: dict[str, Any], expected: dict[str, Any], *, is_exac
 def test_every_fast_path_matches_event_driven_time_bytes_and_parameters(strategy, disturbance):
     scenario = cell(strategy, disturbance)
     plain = simulated(scenario, only=set())
-    for only in ({fast_paths.SHORTCUTS, fast_paths.SIDE_BY_SIDE}, {fast_paths.FUSED_STEPS}, None):
+    for only in ({fast_paths.SHORTCUTS, fast_paths.SIDE_BY_SIDE}, {fast_paths.TAPE}, None):
         quick = simulated(scenario, only=only)
         assert_same_clock(quick, plain)
-        assert_same_models(quick, plain, is_exact=only is not None and fast_paths.FUSED_STEPS not in only)
+        assert_same_models(quick, plain, is_exact=only is not None and fast_paths.TAPE not in only)
     for only in (set(), None):
         clock = simulated(scenario, only=only, run=engines.run_clock)
         assert clock["ways"][0] == "no values"

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import hashlib
 import math
-from collections.abc import Iterator, Sequence
+import weakref
+from collections.abc import Hashable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from psgdsim.base.lazy import jax, np
@@ -28,6 +30,53 @@ def iter_equations(jaxpr: Any) -> Iterator[Any]:
             yield equation
         for inner in nested:
             yield from iter_equations(inner)
+
+
+def has_effects(jaxpr: Jaxpr) -> bool:
+    """Return whether a traced function calls back into Python, or has another effect."""
+    return any("callback" in equation.primitive.name or equation.effects for equation in iter_equations(jaxpr))
+
+
+def structure_key(value: Any) -> Hashable:
+    """Return a key of a jaxpr, or of a part of one, that is equal only for the same computation."""
+    from jax.extend.core import ClosedJaxpr, Jaxpr
+
+    if isinstance(value, Jaxpr):
+        if value not in _STRUCTURE_KEYS:
+            _STRUCTURE_KEYS[value] = _jaxpr_key(value)
+        return _STRUCTURE_KEYS[value]
+    if isinstance(value, ClosedJaxpr):
+        return structure_key(value.jaxpr), *map(_array_key, value.consts)
+    if type(value) in (list, tuple):
+        return tuple(map(structure_key, value))
+    return value if isinstance(value, Hashable) else object()
+
+
+_STRUCTURE_KEYS: Final = weakref.WeakKeyDictionary[Any, Hashable]()
+
+
+def _jaxpr_key(jaxpr: Jaxpr) -> Hashable:
+    from jax.extend.core import Literal
+
+    numbers: dict[Var, int] = {}
+
+    def atom_key(atom: Var | Literal) -> Hashable:
+        if isinstance(atom, Literal):
+            return atom.aval, _array_key(atom.val)
+        return atom.aval, numbers.setdefault(atom, len(numbers))
+
+    def equation_key(equation: JaxprEqn) -> Hashable:
+        settings = tuple((name, structure_key(setting)) for name, setting in equation.params.items())
+        return equation.primitive, settings, *map(atom_key, (*equation.invars, *equation.outvars))
+
+    inputs = tuple(map(atom_key, (*jaxpr.constvars, *jaxpr.invars)))
+    return inputs, tuple(map(equation_key, jaxpr.eqns)), tuple(map(atom_key, jaxpr.outvars))
+
+
+def _array_key(array: Any) -> Hashable:
+    if isinstance(array, jax.Array) and jax.numpy.issubdtype(array.dtype, jax.dtypes.prng_key):
+        array = jax.random.key_data(array)
+    return hashlib.blake2b(np.asarray(array).tobytes()).digest()
 
 
 def inner_jaxpr(equation: JaxprEqn) -> Jaxpr | None:

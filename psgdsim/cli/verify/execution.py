@@ -8,7 +8,6 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from psgdsim.base.arrays.per_rank import EngineNotApplicable
-from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.lazy import jax, np
 from psgdsim.cli.verify.checks import VerifyResult
 from psgdsim.core.columns import RESERVED_COLUMNS
@@ -16,7 +15,8 @@ from psgdsim.core.trace import Outcome
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import Experiment, build
 from psgdsim.sim import composition, fast_paths
-from psgdsim.sim.arrivals_first import run as arrivals_first
+from psgdsim.sim.simulation import Simulation
+from psgdsim.sim.values.tape.choice import create_tape
 from psgdsim.testing.training import run_scenario
 
 TOLERANCE: Final = 1e-5
@@ -85,7 +85,7 @@ def check_executions(name: str, experiment: Experiment) -> Iterator[VerifyResult
         PsgdsimError: a run fails.
     """
     tolerance = TOLERANCE if experiment.task.codec.is_identity else CODED_TOLERANCE
-    for engine, run in (("vectorized", run_vectorized), ("arrivals first", run_arrivals_first)):
+    for engine, run in (("vectorized", run_vectorized), ("tape", run_on_tape)):
         if (outcome := run(experiment)) is not None:
             exact = run_scenario(with_execution(experiment, "exact"))
             yield from compare_outcomes(f"{name}, {engine}", exact, outcome, tolerance, rounding=1e-12)
@@ -122,25 +122,23 @@ def run_vectorized(experiment: Experiment) -> Outcome | None:
     return outcome
 
 
-def run_arrivals_first(experiment: Experiment) -> Outcome | None:
-    """Run an asynchronous parameter server with the arrivals-first engine, however few workers there are.
+def run_on_tape(experiment: Experiment) -> Outcome | None:
+    """Run every rank's program on a tape, however short the run is; return None if the tape does not apply.
 
     Args:
         experiment: the experiment to run.
 
-    Returns:
-        The outcome, or None if the engine does not apply to the experiment.
-
     Raises:
-        PsgdsimError: the engine applies, but cannot complete the run.
+        PsgdsimError: the run fails.
     """
     batched = _batched_experiment(experiment)
-    if not fast_paths.ARRIVALS_FIRST.applies(batched):
+    tape = create_tape(batched)
+    if tape is None:
         return None
-    try:
-        return arrivals_first.run(batched)
-    except EngineNotApplicable:
-        raise PsgdsimError(f"scenario {experiment.scenario.name!r} can only be run message by message") from None
+    outcome = Simulation(batched, values=tape).run()
+    if outcome.error is not None:
+        raise outcome.error
+    return outcome
 
 
 def _batched_experiment(experiment: Experiment) -> Experiment:

@@ -81,7 +81,9 @@ def _has_unused_gradients(experiment: Experiment, outcome: Outcome) -> bool:
     strategy = experiment.strategy
     if strategy.steps.has_epochs:
         return False
-    if experiment.engines.arrivals_first is not None or experiment.has_undeclared_redundancy(outcome):
+    num_updates = strategy.steps.num_updates
+    applies_each_gradient = num_updates is not None and num_updates(experiment.world_size) == experiment.world_size
+    if (experiment.is_server_driven and applies_each_gradient) or experiment.has_undeclared_redundancy(outcome):
         return True
     if experiment.leading_server(outcome.reports) is not None:
         return True

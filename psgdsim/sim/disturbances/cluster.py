@@ -19,7 +19,6 @@ from psgdsim.sim.disturbances.partitions import PartitionTracker
 from psgdsim.sim.network.link_stats import LinkOccupancy, LinkStats
 from psgdsim.sim.network.network import SimNetwork
 from psgdsim.sim.network.reply_turns import reply_turns
-from psgdsim.sim.network.server_links import ServerLinks
 from psgdsim.sim.network.transport import SimTransport, TransportEndpoint
 from psgdsim.sim.network.virtual_links import with_virtual_links
 
@@ -76,9 +75,7 @@ class SimCluster:
         self.links_of_fault = virtual.links_by_fault
 
         occupancy = LinkOccupancy(len(self.topology.links))
-        is_plain_async = experiment.engines.arrivals_first and not (experiment.faults or model.has_slow_start)
-        server_links = ServerLinks.for_experiment(experiment, self.topology) if is_plain_async else None
-        self.network = SimNetwork(env, self.topology, model, occupancy=occupancy, server_links=server_links)
+        self.network = SimNetwork(env, self.topology, model, occupancy=occupancy)
         self.link_stats = LinkStats(self.network, occupancy, len(self.physical.links))
 
         delays = MessageDelays(experiment.changes, virtual, experiment.scenario.seed)

@@ -6,7 +6,6 @@ from typing import Any, Protocol
 
 from psgdsim.core.node import Kernel
 from psgdsim.core.trace import RankLog
-from psgdsim.sim import fast_paths
 from psgdsim.sim.ranks.deferred_checks import DeferredChecks
 from psgdsim.sim.values import ValueBackend
 
@@ -14,8 +13,6 @@ from psgdsim.sim.values import ValueBackend
 class KernelContext(Protocol):
     """The parts of a run that a kernel's call reports to."""
 
-    has_values: bool
-    ways_used: set[fast_paths.FastPath]
     late_checks: DeferredChecks
 
 
@@ -25,8 +22,6 @@ def call_kernel(
     """Return a kernel's result from a backend; `log` counts the updates that the kernel's `judge` replaces."""
     if kernel.forwards is not None:
         return tuple([arguments[place] for place in kernel.forwards])
-    if kernel.chained is not None and run.has_values:
-        run.ways_used.add(fast_paths.FUSED_STEPS)
     result = values.call(kernel, arguments)
     if kernel.judge is not None:
         return run.late_checks.defer(kernel, arguments, result, log)

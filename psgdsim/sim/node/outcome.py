@@ -22,6 +22,7 @@ from psgdsim.sim.values.async_torch import AsyncTorchBackend
 from psgdsim.sim.values.evaluations import SimEvaluations
 from psgdsim.sim.values.handles import are_ready
 from psgdsim.sim.values.parallel import ParallelBackend
+from psgdsim.sim.values.tape.backend import TapeBackend
 
 OUT_OF_TIME_WARNING: Final = Diagnostic(
     "out-of-time", "max_time has passed while the run waited for workers, so its result is the last checkpoint"
@@ -55,18 +56,11 @@ def collect_outcome(run: _OutcomeContext, *, can_compute: bool) -> Outcome:
         triggered_faults=frozenset(run.faults.triggered),
         ways=_fast_path_names(run),
     )
-    models = run.members.leader.models
-    # The first counting rank has waited for its models, so they outlive the errors of ranks that ran ahead.
-    if can_compute or (isinstance(run.values, AsyncTorchBackend) and are_ready(models)):
-        outcome.models = to_numpy(list(models))
-    if can_compute and run.has_values and run.experiment.task.measures.scores_mean:
-        means = mean_models(run.experiment.task.model, to_numpy(run.steps.final_replicas()))
-        outcome.models = [mean.params for mean in means] or outcome.models
     if can_compute:
-        outcome.personal = to_numpy(run.personal.committed)
-        outcome.drift = replica_drift(
-            run.experiment, reports, {node.rank: node.models for node in run.nodes if node.is_up}
-        )
+        add_models(run, outcome)
+    elif isinstance(run.values, AsyncTorchBackend) and are_ready(run.members.leader.models):
+        # The first counting rank has waited for its models, so they outlive the errors of ranks that ran ahead.
+        outcome.models = to_numpy(list(run.members.leader.models))
     if isinstance(run.values, ParallelBackend):
         outcome.devices = run.values.device_names
     if run.experiment.may_restart or run.restarts.records:
@@ -78,6 +72,21 @@ def collect_outcome(run: _OutcomeContext, *, can_compute: bool) -> Outcome:
         outcome.time = float(run.env.now)
     outcome.note_unfinished_pause()
     return outcome
+
+
+def add_models(run: _OutcomeContext, outcome: Outcome) -> None:
+    """Fill in the final models of a run with values, their digests and their drift."""
+    task = run.experiment.task
+    digests = DigestCache()
+    for report, node in zip(outcome.reports, run.nodes, strict=True):
+        report.digest = digests.digest(node.models)
+    outcome.models = to_numpy(list(run.members.leader.models))
+    if task.measures.scores_mean:
+        means = mean_models(task.model, to_numpy(run.steps.final_replicas()))
+        outcome.models = [mean.params for mean in means] or outcome.models
+    outcome.personal = to_numpy(run.personal.committed)
+    models = {node.rank: node.models for node in run.nodes if node.is_up}
+    outcome.drift = replica_drift(run.experiment, outcome.reports, models)
 
 
 def replica_drift(
@@ -109,6 +118,8 @@ def _fast_path_names(run: _OutcomeContext) -> list[str]:
     if run.experiment.large is not None:
         used.add(fast_paths.TIMED_AS)
     values = run.values
+    if isinstance(values, TapeBackend):
+        used.add(fast_paths.TAPE)
     if isinstance(values, AsyncTorchBackend) or (isinstance(values, ParallelBackend) and values.is_parallel):
         used.add(fast_paths.SIDE_BY_SIDE)
     return fast_paths.ordered_names(used)
@@ -116,6 +127,5 @@ def _fast_path_names(run: _OutcomeContext) -> list[str]:
 
 def _rank_reports(run: _OutcomeContext, *, can_compute: bool) -> list[RankReport]:
     read = to_numpy if can_compute else contents_if_ready
-    digest = DigestCache().digest if can_compute else lambda _: ""
     report = run.resuming.archive.report
-    return [report(node.log, read, digest(node.models), len(node.mailbox.unread)) for node in run.nodes]
+    return [report(node.log, read, "", len(node.mailbox.unread)) for node in run.nodes]

@@ -14,7 +14,6 @@ from psgdsim.core.network_model import staggered_receivers
 from psgdsim.core.node import ANY, Collective, Job, Kernel, Message, snapshot
 from psgdsim.core.trace import RankLogSnapshot
 from psgdsim.core.views.protocol import MembershipRequest
-from psgdsim.sim import fast_paths
 from psgdsim.sim.network.send_buffers import SendBuffers
 from psgdsim.sim.node.calls import call_kernel
 from psgdsim.sim.node.services import NodeContext
@@ -33,7 +32,6 @@ class SimNode(RankProcess):
 
     def __init__(self, run: NodeContext, rank: int) -> None:
         super().__init__(run.cluster, rank)
-        self.fuses_steps = fast_paths.FUSED_STEPS.applies(run.experiment)
         self._run = run
         self._transport = run.cluster.transport
         self._values = run.values_of(self)
@@ -59,8 +57,6 @@ class SimNode(RankProcess):
     async def iterate(self, kernel: Kernel, num: int, carry: PyTree, *arguments: Any) -> Any:
         """Simulate each iteration's time, but compute all values in the last, so a cancelled call costs less."""
         arguments = (carry, 0, num, *arguments)
-        if num > 1 and self._run.has_values:
-            self._run.ways_used.add(fast_paths.FUSED_STEPS)
         timer = self.times.timer(kernel, arguments, None)
         for _ in range(num - 1):
             start = self.now

@@ -16,9 +16,14 @@ from psgdsim.sim.values.shapes import BlankValue
 
 
 class DeferredChecks:
-    """The pending checks of a run, which trigger no computation before the run ends."""
+    """The pending checks of a run, which trigger no computation before the run ends.
+
+    Attributes:
+        on_checked: called with each mark that is checked.
+    """
 
     def __init__(self) -> None:
+        self.on_checked: Callable[[Value], None] = lambda _: None
         self._pending: deque[tuple[Value, Callable[[Any], bool], RankLog]] = deque()
 
     def defer(self, kernel: Kernel, arguments: tuple[Any, ...], output: Any, log: RankLog) -> Any:
@@ -46,3 +51,4 @@ class DeferredChecks:
             log.num_replaced = log.num_replaced + by_rank
         else:
             log.num_replaced += check(mark.numbers)
+        self.on_checked(mark)

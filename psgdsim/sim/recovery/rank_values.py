@@ -20,7 +20,7 @@ from psgdsim.base.state.serialiser import from_outline, to_outline
 from psgdsim.base.types import Array, PyTree
 from psgdsim.core.node import Kernel
 from psgdsim.sim.recovery.decisions import DecisionLog
-from psgdsim.sim.values import Value, ValueBackend, to_numpy
+from psgdsim.sim.values import Computed, Value, ValueBackend, to_numpy
 from psgdsim.sim.values.rows import CollectiveKernel, StackedValue
 from psgdsim.sim.values.shapes import BlankValue, ShapeBackend
 from psgdsim.sim.values.vectorized import VectorizedBackend
@@ -188,7 +188,7 @@ class VectorizedResumableBackend(ResumableBackend):
     def _restore_value(self, value: Value, key: ResultKey) -> None:
         if type(value) is StackedValue and key not in self._deferred:
             tensor = self._saved_tensors.get(key)
-            value.set_array(None if tensor is None else jax.device_put(tensor))
+            value.set_stack(None if tensor is None else Computed(jax.device_put(tensor)))
         super()._restore_value(value, key)
 
     def state(self) -> dict[str, Any]:

@@ -25,7 +25,7 @@ from psgdsim.sim.values.parallel import ParallelBackend
 from psgdsim.sim.values.shapes import ShapeBackend
 from psgdsim.sim.values.vectorized import VectorizedBackend
 
-CALLS_VERSION: Final = 2
+CALLS_VERSION: Final = 3
 """The version of the calls that simulated programs make; raise it with any change of their number or order."""
 
 _CALLS_KEY: Final = "calls"
@@ -101,9 +101,14 @@ def is_vectorized_checkpoint(saved: RunState) -> bool:
 
 
 class ResumeManager:
-    """The manager that checkpoints a simulation on the scenario's schedule, and resumes from a checkpoint."""
+    """The manager that checkpoints a simulation on the scenario's schedule, and resumes from a checkpoint.
+
+    Attributes:
+        before_saving: raises if a value must not be used, so that no checkpoint has such a value.
+    """
 
     def __init__(self, experiment: Experiment, values: ValueBackend, journal: RunJournal | None) -> None:
+        self.before_saving: Callable[[], None] = lambda: None
         self._saved = experiment.resumed
         self._schedule = experiment.task.schedule
         self._journal = journal
@@ -193,6 +198,7 @@ class ResumeManager:
         if not (is_end or self.has_caught_up):  # with local steps, a slower rank may still be before the checkpoint
             return
         self.check_caught_up()
+        self.before_saving()
         reasons = (values.no_replay_reason for values in self._backends.values())
         if reason := next(filter(None, reasons), ""):
             self.save(step, {0: {_NO_REPLAY_KEY: reason}}, evals())

@@ -1,8 +1,9 @@
 """Backends that compute the values of a simulated run; virtual time does not depend on the backend.
 
 A program holds `handles` instead of arrays. The node passes each kernel call to a `ValueBackend`, which returns new
-handles. `eager` computes at once, `parallel` and `async_torch` overlap the gradients of different ranks, `vectorized`
-batches all ranks into one call, and `shapes` infers only shapes. Read `handles` first, then `eager`.
+handles. `eager` computes at once, `tape` later in a compiled loop, `parallel` and `async_torch` overlap the gradients
+of different ranks, `vectorized` batches all ranks into one call, and `shapes` infers only shapes. Read `handles` first,
+then `eager`.
 """
 
 from __future__ import annotations

@@ -72,9 +72,7 @@ class DeviceMesh:
         return jax.make_array_from_single_device_arrays(shape, sharding, parts)
 
     def synchronize(self, rows: Array) -> Array:
-        """Return the results of all rows; with several processes, wait until ready and replicate per-row scalars."""
-        if not processes.is_distributed():
-            return rows
+        """Return the results of all rows in several processes, once they are ready; per-row scalars are replicated."""
         if rows.ndim == 1:
             rows = take_rows(rows.block_until_ready(), np.arange(len(rows)))
         return rows.block_until_ready()

@@ -11,11 +11,12 @@ from psgdsim.base.io.row_series import chain_rows
 from psgdsim.base.types import Params
 from psgdsim.core.evaluation_log import EvaluationLog, evaluate_step
 from psgdsim.core.metrics.base import BestEvaluation
-from psgdsim.core.metrics.mean_model import MeanModel, Replicas, mean_models
+from psgdsim.core.metrics.mean_model import Replicas, mean_models
 from psgdsim.core.stop_rules import TargetScore
 from psgdsim.core.trace import RunJournal
 from psgdsim.sim.values import processes, to_numpy, unwrap
 from psgdsim.sim.values.handles import are_ready
+from psgdsim.sim.values.rows import mean_of_rows
 
 if TYPE_CHECKING:
     from psgdsim.scenario.experiment import Experiment
@@ -75,6 +76,9 @@ class SimEvaluations:
     """Evaluate models immediately if the result may end the run, otherwise later, when more can be batched.
 
     For a resumed run, `saved` holds the step of the checkpoint and the evaluation rows up to that step.
+
+    Attributes:
+        on_added: called with the arguments of each `add`.
     """
 
     def __init__(
@@ -87,6 +91,7 @@ class SimEvaluations:
         self._saved = _RowsByStep(saved_rows)
         if self._task.measures.reads_workers:  # the checkpoint lacks evaluations that were still awaiting workers
             self._last_saved_step = saved_rows[-1]["step"] if saved_rows else 0
+        self.on_added: Callable[..., None] = lambda *_: None
         self._deferred: list[ModelSnapshot] = []
         self._log = EvaluationLog(self._task.schedule, None if journal is None else journal.row_file)
 
@@ -104,7 +109,7 @@ class SimEvaluations:
         models: Sequence[Params],
         replicas: Replicas | None = None,
         absent: Sequence[int] = (),
-        means: Callable[[], list[MeanModel]] | None = None,
+        stacked: Sequence[Params] = (),
     ) -> TargetScore:
         """Evaluate the result of a step, and return `Schedule.score`.
 
@@ -114,15 +119,16 @@ class SimEvaluations:
             models: the models of the leading rank.
             replicas: the workers' models, if `MetricSet.reads_workers`.
             absent: the sites that are down.
-            means: a faster way to the mean models than through `replicas`.
+            stacked: the models of vectorized workers, a faster way to their mean than through `replicas`.
         """
+        self.on_added(time, step, models, replicas, absent, stacked)
         schedule = self._task.schedule
         if step <= self._last_saved_step:
             # A run's last step is evaluated when all ranks have ended it, and other steps when the first rank has.
             saved = [row | {"time": time} for row in self._saved.at(step)]
             self._log.add(saved)
             return schedule.score(saved, self._log.since_best)  # the checkpoint may be that of the run's last step
-        self._deferred.append(self._observe(ModelSnapshot(time, step, models, replicas or {}, absent), means))
+        self._deferred.append(self._observe(ModelSnapshot(time, step, models, replicas or {}, absent), stacked))
         if schedule.has_target or self._task.measures.reads_workers:
             settled = self._run_deferred(len(self._deferred))
             return schedule.score([row for row in settled if row["step"] == step], self._log.since_best)
@@ -130,12 +136,13 @@ class SimEvaluations:
             self._run_deferred(MAX_DEFERRED // 2)
         return None
 
-    def _observe(self, snapshot: ModelSnapshot, means: Callable[[], list[MeanModel]] | None = None) -> ModelSnapshot:
+    def _observe(self, snapshot: ModelSnapshot, stacked: Sequence[Params] = ()) -> ModelSnapshot:
         """Return a snapshot with the mean models, if those are the result."""
         measures = self._task.measures
         if not measures.scores_mean:
             return snapshot
-        observed = means() if means else mean_models(self._task.model, to_numpy(snapshot.replicas))
+        observed = [mean_of_rows(self._task.model, model) for model in stacked]
+        observed = observed or mean_models(self._task.model, to_numpy(snapshot.replicas))
         return replace(
             snapshot,
             models=[mean.params for mean in observed] or snapshot.models,

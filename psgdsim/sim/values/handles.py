@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Hashable, Sequence
 from typing import Any, Final, NoReturn, TypeAlias
 
 from psgdsim.base.arrays import trees
@@ -52,6 +52,11 @@ class Value:
     def numbers(self) -> Array:
         """The contents as a numpy array."""
         return fetch(self.array)
+
+    @property
+    def identity(self) -> Hashable:
+        """A key that is equal only for handles of one tensor, as long as they are alive."""
+        return id(original_of(self))
 
     def __repr__(self) -> str:
         """Return dtype, shape and any computed contents, for a debugger, without starting a computation."""
@@ -183,6 +188,8 @@ def unwrap(tree: PyTree) -> PyTree:
 
 def to_numpy(tree: PyTree) -> PyTree:
     """Return a pytree with every handle or array replaced by a numpy array."""
+    if isinstance(tree, Value):  # as for each cell of a table
+        return tree.numbers
 
     def convert(leaf: Leaf) -> Leaf:
         if isinstance(leaf, Value):
@@ -205,11 +212,11 @@ class DigestCache:
     """A cache of model digests, so that a model shared by several ranks is hashed once."""
 
     def __init__(self) -> None:
-        self._digests: dict[tuple[int, ...], str] = {}
+        self._digests: dict[tuple[Hashable, ...], str] = {}
 
     def digest(self, models: Sequence[Params]) -> str:
         """Return the sha256 of models (see `trees.digest`); the models must stay alive as long as this cache."""
-        key = tuple(id(original_of(leaf)) for leaf in jax.tree.leaves(list(models)))
+        key = tuple(leaf.identity if isinstance(leaf, Value) else id(leaf) for leaf in jax.tree.leaves(list(models)))
         if key not in self._digests:
             self._digests[key] = trees.digest(to_numpy(list(models)))
         return self._digests[key]

@@ -25,15 +25,9 @@ def _vectorized(arrays: WorkerArrays, num_steps: float) -> int:
     return (2 if num_steps > 2 else 1) * arrays.num_workers * arrays.own_state
 
 
-def _arrivals_first(arrays: WorkerArrays, _num_steps: float) -> int:
-    """Each worker has its version of the parameters, and the gradients are computed one by one."""
-    return arrays.num_workers * (arrays.params + arrays.codec)
-
-
 _HELD_NBYTES: Final[dict[EngineName, Callable[[WorkerArrays, float], int]]] = {
     "event-driven": _event_driven,
     "vectorized": _vectorized,
-    "arrivals first": _arrivals_first,
 }
 
 

@@ -22,7 +22,6 @@ from psgdsim.base.xla import jaxprs
 from psgdsim.base.xla.jit import device_name
 from psgdsim.core.node import Kernel
 from psgdsim.sim.values import ValueBackend, unwrap
-from psgdsim.sim.values.chains import ChainScheduler
 from psgdsim.sim.values.eager import EagerBackend
 from psgdsim.sim.values.fork_pool import has_thread_local_config
 from psgdsim.sim.values.handles import Arguments, Leaf
@@ -50,7 +49,7 @@ class ParallelBackend(EagerBackend):
 
     def __init__(self) -> None:
         super().__init__()
-        self._dispatchers: dict[int, Kernel | ChainScheduler] = {}
+        self._dispatchers: dict[int, Kernel] = {}
         self._originals: list[Kernel] = []  # kept alive so that their ids are not reused
         self._num_ranks = 0
         self.devices: list[Device] = []
@@ -75,12 +74,9 @@ class ParallelBackend(EagerBackend):
         if id(kernel) not in self._dispatchers:
             self._originals.append(kernel)
             self._dispatchers[id(kernel)] = self._choose_dispatcher(kernel, arguments)
-        dispatcher = self._dispatchers[id(kernel)]
-        if isinstance(dispatcher, ChainScheduler):
-            return dispatcher.call(*arguments)
-        return super().call(dispatcher, arguments)
+        return super().call(self._dispatchers[id(kernel)], arguments)
 
-    def _choose_dispatcher(self, kernel: Kernel, arguments: Arguments) -> Kernel | ChainScheduler:
+    def _choose_dispatcher(self, kernel: Kernel, arguments: Arguments) -> Kernel:
         """Decide how a gradient's calls are started, by the arguments of the first."""
         is_large = sum(_num_elements(leaf) for leaf in jax.tree.leaves(arguments)) >= MIN_PARALLEL_VALUES
         if is_large and not self.devices:
@@ -91,13 +87,7 @@ class ParallelBackend(EagerBackend):
         uses_threads = is_large and not self.devices and jax.default_backend() == "cpu"
         if self.devices or (uses_threads and core_budget() > 1):
             self.is_parallel = True
-        if kernel.chained is None:
-            if uses_threads:
-                return replace(kernel, function=ThreadDispatcher(kernel.function))
-            return kernel
-        if uses_threads:
-            return ChainScheduler(replace(kernel, chained=ThreadDispatcher(kernel.chained)), core_budget())
-        return ChainScheduler(kernel, max(1, len(self.devices)))
+        return replace(kernel, function=ThreadDispatcher(kernel.function)) if uses_threads else kernel
 
 
 class _DeviceBackend:
@@ -178,10 +168,7 @@ def _pure_equations(function: Callable[..., PyTree], arguments: Arguments) -> li
         traced = jax.make_jaxpr(lambda: function(*arguments))()
     except Exception:  # a real call reports any other error than one of tracing
         return None
-    equations = list(jaxprs.iter_equations(traced.jaxpr))
-    if any("callback" in equation.primitive.name or equation.effects for equation in equations):
-        return None
-    return equations
+    return None if jaxprs.has_effects(traced.jaxpr) else list(jaxprs.iter_equations(traced.jaxpr))
 
 
 def _num_elements(leaf: Leaf) -> int:

@@ -5,13 +5,20 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Callable, Hashable, Sequence
 from dataclasses import dataclass
-from functools import cached_property
+from functools import cached_property, partial
 from typing import TYPE_CHECKING
 
 from psgdsim.base.arrays.trees import array_nbytes
 from psgdsim.base.lazy import jax
 from psgdsim.base.types import Array, PyTree
-from psgdsim.base.xla.jaxprs import drop_literals, forwarded_arguments, inner_jaxpr, used_arguments
+from psgdsim.base.xla.jaxprs import (
+    drop_literals,
+    forwarded_arguments,
+    has_effects,
+    inner_jaxpr,
+    structure_key,
+    used_arguments,
+)
 from psgdsim.core.node import Kernel
 from psgdsim.sim.values.handles import DType, Leaf, TreeDef, Value, is_array, replace_leaves
 
@@ -35,6 +42,7 @@ class TracedKernel:
         program: `(consts, data) -> leaves of the result`, traceable.
         consts: arrays that the kernel closes over.
         dtypes: the dtypes of the data.
+        jaxpr: the traced function, without `consts`.
         work_nbytes: the approximate working memory of the computation [byte].
         objective: for a gradient, the trace of the differentiated function on the same data. None for other kernels, or
             if the differentiated arguments do not come first.
@@ -49,6 +57,7 @@ class TracedKernel:
     program: Callable[[Leaves, Leaves], list[Array]]
     consts: tuple[Array, ...]
     dtypes: tuple[DType, ...]
+    jaxpr: Jaxpr
     work_nbytes: int
     objective: TracedKernel | None = None
 
@@ -56,6 +65,23 @@ class TracedKernel:
     def nbytes(self) -> int:
         """The size of one result [byte]."""
         return sum(map(array_nbytes, self.out_avals))
+
+    @cached_property
+    def structure(self) -> Hashable:
+        """A key that is equal only for traces whose programs compute the same, given the same `consts`."""
+        return structure_key(self.jaxpr)
+
+    @property
+    def fingerprint(self) -> Hashable:
+        """Like `structure`, but with the contents of `consts`."""
+        from jax.extend.core import ClosedJaxpr
+
+        return structure_key(ClosedJaxpr(self.jaxpr, self.consts))
+
+    @property
+    def has_effects(self) -> bool:
+        """Whether the program calls back into Python, or has another effect."""
+        return has_effects(self.jaxpr)
 
 
 class TraceCache:
@@ -67,11 +93,12 @@ class TraceCache:
 
     def get(self, kernel: Kernel, tree: TreeDef, leaves: list[Leaf]) -> TracedKernel | None:
         """Return the trace of a call; None if the kernel needs concrete values."""
-        key = id(kernel), tree, *map(_cache_key, leaves)
-        if key not in self._traced:
+        key = id(kernel), tree, *[leaf.code if isinstance(leaf, Value) else _cache_key(leaf) for leaf in leaves]
+        try:  # hashing a key takes time, so it is looked up once
+            traced = self._traced[key]
+        except KeyError:
             self._kernels.append(kernel)
-            self._traced[key] = trace_kernel(kernel, tree, leaves)
-        traced = self._traced[key]
+            traced = self._traced[key] = trace_kernel(kernel, tree, leaves)
         if traced is not None and traced.static:  # the trace holds only for these values of its static numbers
             key = *key, *[leaves[i] for i in traced.static]
             if key not in self._traced:
@@ -120,8 +147,6 @@ class _UntraceableError(Exception):
 
 
 def _trace_dynamic(kernel: Kernel, tree: TreeDef, leaves: Leaves, dynamic: tuple[int, ...]) -> TracedKernel:
-    from jax.extend.core import ClosedJaxpr, jaxpr_as_fun
-
     def function(*data: Array) -> PyTree:
         return kernel.function(*tree.unflatten(replace_leaves(leaves, dynamic, data)))
 
@@ -134,11 +159,6 @@ def _trace_dynamic(kernel: Kernel, tree: TreeDef, leaves: Leaves, dynamic: tuple
         _check_numbers(closed.jaxpr, [place for place, i in enumerate(dynamic) if not is_array(leaves[i])])
     avals, out_tree = jax.tree.flatten(shapes)
     used = [place for place, is_used in enumerate(used_arguments(closed.jaxpr)) if is_used]
-
-    def program(consts: Leaves, data: Leaves) -> list[Array]:
-        # The result does not depend on the unused arguments, so zeros stand in for them.
-        filled = replace_leaves([jax.numpy.zeros(aval.shape, aval.dtype) for aval in closed.in_avals], used, data)
-        return jaxpr_as_fun(ClosedJaxpr(closed.jaxpr, consts))(*filled)  # type: ignore[no-any-return]
 
     forwarded: list[int | None] = []
     for place in forwarded_arguments(closed.jaxpr):
@@ -153,11 +173,25 @@ def _trace_dynamic(kernel: Kernel, tree: TreeDef, leaves: Leaves, dynamic: tuple
         dynamic=tuple(dynamic[place] for place in used),
         static=tuple(i for i, leaf in enumerate(leaves) if isinstance(leaf, int | float) and i not in dynamic),
         forwards=tuple(forwarded),
-        program=program,
+        program=partial(_evaluate, closed.jaxpr, used),
         consts=tuple(closed.consts),
         dtypes=tuple(closed.in_avals[place].dtype for place in used),
+        jaxpr=closed.jaxpr,
         work_nbytes=_work_nbytes(closed.jaxpr),
     )
+
+
+def _evaluate(jaxpr: Jaxpr, used: Sequence[int], consts: Leaves, data: Leaves) -> list[Array]:
+    """Run a traced function on the arguments that it uses; zeros stand in for the others."""
+    from jax.extend.core import ClosedJaxpr, jaxpr_as_fun
+
+    closed = ClosedJaxpr(jaxpr, consts)
+    given = dict(zip(used, data, strict=True))
+    filled = [
+        given[place] if place in given else jax.numpy.zeros(aval.shape, aval.dtype)
+        for place, aval in enumerate(closed.in_avals)
+    ]
+    return jaxpr_as_fun(closed)(*filled)  # type: ignore[no-any-return]
 
 
 def _check_numbers(jaxpr: Jaxpr, places: Sequence[int]) -> None:
@@ -186,9 +220,7 @@ def results_nbytes(equation: JaxprEqn) -> int:
 
 
 def _cache_key(leaf: Leaf) -> object:
-    """Return the properties of a leaf on which a trace depends."""
-    if isinstance(leaf, Value):
-        return leaf.code
+    """Return the properties of a leaf, other than a handle, on which a trace depends."""
     if is_array(leaf):
         return leaf.shape, leaf.dtype
     if isinstance(leaf, int | float):

@@ -11,7 +11,8 @@ from __future__ import annotations
 import math
 import weakref
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
+from functools import partial
 from typing import Final
 
 import numpy as np
@@ -21,7 +22,7 @@ from psgdsim.base.arrays.per_rank import Each, EngineNotApplicable, PerRank
 from psgdsim.base.lazy import jax
 from psgdsim.base.types import Array, PyTree
 from psgdsim.core.node import Kernel
-from psgdsim.sim.values import processes
+from psgdsim.sim.values import ValueBackend, processes
 from psgdsim.sim.values.devices import DeviceMesh, to_single_device
 from psgdsim.sim.values.eager import EagerBackend, call_per_element
 from psgdsim.sim.values.handles import (
@@ -33,12 +34,13 @@ from psgdsim.sim.values.handles import (
     Value,
     leaf_array,
     snapshot_leaf,
-    to_numpy,
+    unwrap,
     wrap,
 )
-from psgdsim.sim.values.row_programs import SMALLEST_CHUNK, InputKind, LeafSource, RowPlan, RowProgram, compile_plan
+from psgdsim.sim.values.row_programs import SMALLEST_CHUNK, InputKind, LeafSource, RowPlan, compile_plan
 from psgdsim.sim.values.rows import CollectiveKernel, StackedValue, VectorizedCall
 from psgdsim.sim.values.shapes import BlankValue, ShapeBackend, blank_result
+from psgdsim.sim.values.tape.backend import TapeBackend
 from psgdsim.sim.values.tracing import TraceCache, TracedKernel
 
 MAX_PENDING: Final = 64
@@ -49,18 +51,20 @@ _LiveResults = tuple[tuple[LeafSource, bool], ...]
 
 
 class VectorizedBackend:
-    """The backend that computes the values of all vectorized ranks together."""
+    """The backend that computes the values of all vectorized ranks together, on a tape if it is given one."""
 
-    def __init__(self, num_ranks: int, smallest_chunk: int = SMALLEST_CHUNK) -> None:
+    def __init__(self, num_ranks: int, smallest_chunk: int = SMALLEST_CHUNK, tape: TapeBackend | None = None) -> None:
         self._num_ranks = num_ranks
         self._smallest_chunk = smallest_chunk
-        self._shared_backend: EagerBackend | ShapeBackend = EagerBackend()
+        self._tape = tape
+        self._shared_backend: ValueBackend = tape or EagerBackend()
         self._shapes = ShapeBackend()
         self._devices = DeviceMesh(num_ranks)
         self._traces = TraceCache()
-        self._shared_programs: dict[TracedKernel, Callable[..., list[Array]]] = {}
-        self._programs: dict[RowPlan, RowProgram] = {}
-        self._compiled: dict[tuple[RowPlan, _LiveResults], tuple[RowPlan, RowProgram]] = {}  # by outline
+        self._shared_programs: dict[TracedKernel, Kernel] = {}
+        self._repeat = Kernel("repeat", lambda array: jax.numpy.broadcast_to(array, (num_ranks, *array.shape)))
+        self._programs: dict[RowPlan, Kernel] = {}
+        self._compiled: dict[tuple[RowPlan, _LiveResults], tuple[RowPlan, Kernel]] = {}  # by outline
         self._consts: dict[int, tuple[Array, Array]] = {}  # by id: the original, which keeps the id, and its replica
         self._pending: deque[weakref.ref[VectorizedCall]] = deque()
         self._scalars = weakref.WeakValueDictionary[int, StackedValue]()
@@ -89,13 +93,15 @@ class VectorizedBackend:
 
     def read(self, value: PyTree) -> PyTree:
         """Return the contents of a server's value."""
-        return to_numpy(value)
+        return self._shared_backend.read(value)
 
     def compute_scalars(self) -> None:
         """Compute the scalars that are still deferred, such as the last losses, and wait for all scalars."""
-        for scalar in list(self._scalars.values()):
-            if not scalar.is_blank:
-                scalar.array.block_until_ready()
+        stacks = [scalar.stack for scalar in list(self._scalars.values()) if not scalar.is_blank]
+        if self._tape is None:
+            jax.block_until_ready(unwrap(stacks))  # type: ignore[no-untyped-call]
+        else:
+            self._tape.play()
 
     def _call(self, kernel: Kernel, arguments: Arguments) -> PyTree:
         leaves, tree = jax.tree.flatten(arguments)
@@ -106,7 +112,7 @@ class VectorizedBackend:
         if not any(type(leaf) in (StackedValue, PerRank) for leaf in data):  # the kernel uses only their shapes
             if self._is_replaying:
                 return blank_result(traced)
-            return traced.out_tree.unflatten(wrap(self._run_shared(traced, data)))
+            return traced.out_tree.unflatten(self._run_shared(traced, data))
         return traced.out_tree.unflatten(self._defer(traced, data))
 
     def _trace(self, kernel: Kernel, tree: TreeDef, leaves: list[Leaf]) -> TracedKernel:
@@ -147,7 +153,7 @@ class VectorizedBackend:
             blanks = [BlankValue(leaf.shape, np.dtype(trees.sum_dtype(leaf.dtype))) for leaf in leaves]
             return jax.tree.unflatten(tree, blanks)
         totals = self.run(_pending_calls(leaves), leaves, np.asarray(weights, np.float32))
-        return jax.tree.unflatten(tree, [Computed(to_single_device(total)) for total in totals])
+        return jax.tree.unflatten(tree, list(map(self._on_one_device, totals)))
 
     def _run_collective(self, kernel: CollectiveKernel, value: PyTree) -> PyTree:
         """Compute all ranks' values now, and the result of the collective."""
@@ -161,28 +167,40 @@ class VectorizedBackend:
                 return self._shapes.call(kernel, (stacks,))
             return tree.unflatten([StackedValue(self.run, leaf, None, 0) for leaf in leaves])
         self.run(_pending_calls(leaves))
-        result = kernel.function(tree.unflatten([self._stack_rows(leaf) for leaf in leaves]))
+        result = self._execute(kernel, tree.unflatten([self._stack_rows(leaf) for leaf in leaves]))
         if kernel.is_shared:
-            return wrap(jax.tree.map(to_single_device, result))
+            return jax.tree.map(self._on_one_device, result)
         results = [StackedValue(self.run, leaf, None, 0) for leaf in leaves]
-        for rows, array in zip(results, jax.tree.leaves(result), strict=True):
-            rows.set_array(array)
+        for rows, stack in zip(results, jax.tree.leaves(result), strict=True):
+            rows.set_stack(stack)
         return tree.unflatten(results)
 
-    def _stack_rows(self, leaf: Value) -> Array:
+    def _stack_rows(self, leaf: Value) -> Leaf:
         """Return a leaf's tensors with a row per rank; one that all ranks share is repeated."""
-        stack = leaf.array
-        if type(leaf) is not StackedValue:
-            stack = jax.numpy.broadcast_to(stack, (self._num_ranks, *leaf.shape))
-        return self._devices.put(stack, is_row=True)
+        stack = leaf.stack if type(leaf) is StackedValue else self._execute(self._repeat, leaf)
+        return self._place(stack, is_row=True)
 
     # --- running ----------------------------------------------------------------------------------------------
 
-    def _run_shared(self, traced: TracedKernel, data: list[Leaf]) -> list[Array]:
+    def _execute(self, kernel: Kernel, *arguments: PyTree) -> PyTree:
+        """Return handles for the result of a kernel that takes the rows of all ranks as single tensors."""
+        if self._tape is None:
+            return wrap(kernel.function(*unwrap(arguments)))
+        return self._tape.record(kernel, arguments)
+
+    def _place(self, leaf: Leaf, *, is_row: bool) -> Leaf:
+        """Shard or replicate a tensor, if there are several devices."""
+        return leaf if self._devices.num_devices == 1 else self._devices.put(leaf_array(leaf), is_row=is_row)
+
+    def _on_one_device(self, value: Value) -> Value:
+        return value if self._devices.num_devices == 1 else Computed(to_single_device(value.array))
+
+    def _run_shared(self, traced: TracedKernel, data: list[Leaf]) -> list[Value]:
         """Run a call whose data is the same for all ranks, once."""
         if traced not in self._shared_programs:
-            self._shared_programs[traced] = jax.jit(traced.program)
-        return self._shared_programs[traced](traced.consts, list(map(leaf_array, data)))
+            self._shared_programs[traced] = Kernel(traced.kernel.name, partial(jax.jit(traced.program), traced.consts))
+        results: list[Value] = self._execute(self._shared_programs[traced], data)
+        return results
 
     def run(
         self, calls: Sequence[VectorizedCall], addends: Sequence[StackedValue] = (), weights: Array = None
@@ -198,22 +216,22 @@ class VectorizedBackend:
         must_have = () if addends else calls
         plan, program = self._compile(graph.plan(), graph.live_results(must_have))
         inputs = [
-            self._devices.put(_input_array(leaf, dtype), is_row=kind == "row")
+            self._place(_input_tensor(leaf, dtype), is_row=kind == "row")
             for (leaf, dtype), kind in zip(graph.externals, plan.inputs, strict=True)
         ]
         if weights is None:
             weights = np.ones(self._num_ranks, np.float32)
-        weights = self._devices.put(weights, is_row=True)
-        rows, totals = program([self._replicate_consts(consts) for consts in plan.consts], inputs, weights)
-        for source, array in zip(plan.outputs, rows, strict=True):
+        rows, totals = self._execute(program, inputs, self._place(weights, is_row=True))
+        if processes.is_distributed():
+            rows = [Computed(self._devices.synchronize(stack.array)) for stack in rows]
+            jax.block_until_ready(unwrap(totals))  # type: ignore[no-untyped-call]
+        for source, stack in zip(plan.outputs, rows, strict=True):
             handle = graph.calls[source.call].pending_result(source.leaf)
             if handle is not None:
-                handle.set_array(self._devices.synchronize(array))
-        if processes.is_distributed():
-            return [total.block_until_ready() for total in totals]
+                handle.set_stack(stack)
         return list(totals)
 
-    def _compile(self, outline: RowPlan, live: _LiveResults) -> tuple[RowPlan, RowProgram]:
+    def _compile(self, outline: RowPlan, live: _LiveResults) -> tuple[RowPlan, Kernel]:
         """Return the complete plan and its compiled function, cached; only required gradients are kept."""
         compiled = self._compiled.get((outline, live))
         if compiled is not None:
@@ -222,7 +240,8 @@ class VectorizedBackend:
         rows = self._num_ranks // self._devices.num_devices
         plan = outline._replace(outputs=outputs).for_rows(rows, self._devices.chunk_nbytes, self._smallest_chunk)
         if plan not in self._programs:
-            self._programs[plan] = compile_plan(plan, self._devices)
+            consts = [self._replicate_consts(consts) for consts in plan.consts]
+            self._programs[plan] = Kernel("rows", partial(compile_plan(plan, self._devices), consts))
         return self._compiled.setdefault((outline, live), (plan, self._programs[plan]))
 
     def _replicate_consts(self, consts: Sequence[Array]) -> list[Array]:
@@ -310,10 +329,10 @@ def _input_kind(leaf: Leaf) -> InputKind:
     return "number"
 
 
-def _input_array(leaf: Leaf, dtype: DType) -> Array:
-    """Return a leaf's array; per-rank data is stacked along the first axis."""
+def _input_tensor(leaf: Leaf, dtype: DType) -> Leaf:
+    """Return a leaf's handle or array; per-rank data is stacked along the first axis."""
     if isinstance(leaf, Value):
-        return leaf.array
+        return leaf.stack if type(leaf) is StackedValue else leaf
     if type(leaf) is PerRank:
         return np.asarray(leaf.items, dtype)
     return np.asarray(leaf, dtype)

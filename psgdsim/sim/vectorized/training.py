@@ -5,16 +5,16 @@ In lock step, no time changes a value. So the clock decides only which steps are
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 import numpy as np
 
 from psgdsim.base.arrays.per_rank import EngineNotApplicable
 from psgdsim.base.errors import Interrupted
+from psgdsim.base.io.row_file import Row
 from psgdsim.base.lazy import jax
 from psgdsim.base.types import Params
-from psgdsim.core.metrics.mean_model import MeanModel, mean_of_stacks
 from psgdsim.core.stop_rules import TargetScore
 from psgdsim.core.trace import Outcome, RunJournal
 from psgdsim.scenario.experiment import Experiment
@@ -28,9 +28,11 @@ from psgdsim.sim.recovery.resuming import ResumeManager
 from psgdsim.sim.values import to_numpy
 from psgdsim.sim.values.devices import DeviceMesh
 from psgdsim.sim.values.evaluations import SimEvaluations
-from psgdsim.sim.values.handles import DigestCache, unwrap, wrap
+from psgdsim.sim.values.handles import DigestCache, unwrap
 from psgdsim.sim.values.row_programs import smallest_chunk
-from psgdsim.sim.values.rows import StackedValue, select_row
+from psgdsim.sim.values.rows import detach_row, mean_of_rows, select_row
+from psgdsim.sim.values.tape.choice import create_tape
+from psgdsim.sim.values.tape.recording import RecordedCell
 from psgdsim.sim.values.vectorized import VectorizedBackend
 from psgdsim.sim.vectorized.nodes import ValueNode, VectorizedNode, VectorizedServerNode
 
@@ -45,6 +47,7 @@ class VectorizedTraining:
         next_step: fires when the programs may begin another step.
         is_advancing: whether the programs are within a step.
         nodes: the node of the workers, and that of the server if there is one.
+        tape: computes the values of a small model.
     """
 
     has_values = True
@@ -58,9 +61,10 @@ class VectorizedTraining:
         self.jobs: dict[SimJob, None] = {}
         self._kept_models: dict[int, Sequence[Params]] = {}
         self.is_advancing = False
-        self.ways_used = {fast_paths.VECTORIZED}
         self.late_checks = DeferredChecks()
-        self._backend = VectorizedBackend(experiment.world_size, smallest_chunk(experiment.task))
+        self.tape = create_tape(experiment, is_vectorized=True)
+        self._backend = VectorizedBackend(experiment.world_size, smallest_chunk(experiment.task), self.tape)
+        self._records: dict[int, list[Row]] | None = None  # by step and node
         self.resuming = ResumeManager(experiment, self._backend, journal)
         self.evaluations = SimEvaluations(experiment, journal, self.resuming.saved_evals)
         self.evaluations.evaluate_initial()
@@ -91,6 +95,8 @@ class VectorizedTraining:
         self.env.run_until_idle()
         if any(node.step != step for node in self.nodes):
             raise EngineNotApplicable(f"the programs do not end step {step} together")
+        if self._records is not None:
+            self._records[step] = [node.recorded for node in self.nodes]
         self.is_advancing = False
 
     def keep_models(self) -> None:
@@ -104,17 +110,9 @@ class VectorizedTraining:
         replicas = {rank: _select_models(stacked, rank) for rank in ranks}
         models = _select_models(stacked, 0)
         if step > self.resuming.saved_evals[0]:  # a deferred evaluation must not keep all workers' models alive
-            models = wrap(unwrap(models))
-        return self.evaluations.add(time, step, models, replicas, means=lambda: list(map(self._mean_model, stacked)))
-
-    def _mean_model(self, stacked: Params) -> MeanModel:
-        """Return the mean of all workers' versions of a model, without a loop over the workers."""
-        leaves, structure = jax.tree.flatten(stacked)
-        stacks = [
-            leaf.numbers if type(leaf) is StackedValue else [to_numpy(leaf)]  # all workers share any other leaf
-            for leaf in leaves
-        ]
-        return mean_of_stacks(self.experiment.task.model, structure, stacks)
+            models = jax.tree.map(detach_row, models)
+        scored = stacked if self.experiment.task.measures.scores_mean else ()
+        return self.evaluations.add(time, step, models, replicas, stacked=scored)
 
     def _models(self, rank: int) -> Any:
         node = self._workers if rank < self._workers.world_size else self.nodes[-1]
@@ -138,23 +136,45 @@ class VectorizedTraining:
     def _add_values(self, outcome: Outcome) -> None:
         """Add the models, evaluations and counts of the stopped programs to the clock's outcome."""
         ways = {path for path in fast_paths.FAST_PATHS if path.name in outcome.ways} - {fast_paths.NO_VALUES}
-        outcome.ways = fast_paths.ordered_names(ways | self.ways_used)
+        outcome.ways = fast_paths.ordered_names(
+            ways | {fast_paths.VECTORIZED, *([fast_paths.TAPE] if self.tape else [])}
+        )
         outcome.devices = DeviceMesh(self._workers.world_size).names
         outcome.evals = self.evaluations.rows()
         if not self.resuming.has_caught_up:
             return
-        models = {report.rank: self._models(report.rank) for report in outcome.reports}
         num_replaced = np.broadcast_to(self._workers.log.num_replaced, self._workers.world_size).tolist()
         num_replaced += [server.log.num_replaced for server in self.nodes[1:]]
+        for report in outcome.reports:
+            report.num_replaced = num_replaced[report.rank]
+        self.add_models(outcome)
+
+    def add_models(self, outcome: Outcome) -> None:
+        """Fill in the final models, their digests and their drift."""
+        task = self.experiment.task
+        models = {report.rank: self._models(report.rank) for report in outcome.reports}
         digests = DigestCache()
         for report in outcome.reports:
             report.digest = digests.digest(models[report.rank])
-            report.num_replaced = num_replaced[report.rank]
-        if self.experiment.task.measures.scores_mean:
-            outcome.models = [self._mean_model(stacked).params for stacked in self._workers.models]
+        if task.measures.scores_mean:
+            outcome.models = [mean_of_rows(task.model, stacked).params for stacked in self._workers.models]
         else:
             outcome.models = to_numpy(unwrap(models[0]))
         outcome.drift = replica_drift(self.experiment, outcome.reports, models)
+
+    def keep_rows(self) -> None:
+        """Keep all rows and their tensors in memory, for `recorded_cells`."""
+        self.resuming.archive.file = None
+        self._records = {}
+
+    def recorded_cells(self, outcome: Outcome) -> Iterator[RecordedCell]:
+        """Yield the cells of the outcome's rows that have come from tensors."""
+        assert self._records is not None
+        for report in outcome.reports:
+            index = 0 if report.rank < self._workers.world_size else -1
+            for row in report.rows:
+                for name, value in self._records[row["step"]][index].items():
+                    yield row, name, select_row(value, report.rank)
 
 
 def _select_models(stacked: Sequence[Params], rank: int) -> Any:

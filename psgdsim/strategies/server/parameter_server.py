@@ -15,7 +15,6 @@ from psgdsim.base.parts.settings import Count
 from psgdsim.codecs.base import Codec
 from psgdsim.core.node import Node
 from psgdsim.core.task import Task
-from psgdsim.strategies.async_updates import AsyncUpdates
 from psgdsim.strategies.base import Strategy, register_strategy
 from psgdsim.strategies.capabilities import Engines, Models, Recovery, Steps, Updates
 from psgdsim.strategies.common.aggregation import Aggregation
@@ -238,10 +237,7 @@ def parameter_server(
             weighting="gradients" if aggregation is None else "equal",
             is_attackable=sync in MODES_BY_SETTING["aggregation"],
         ),
-        engines=Engines(
-            vectorized=aggregation is None,
-            arrivals_first=AsyncUpdates(delay_compensation) if sync == "async" and downlink is None else None,
-        ),
+        engines=Engines(vectorized=aggregation is None),
     )
 
 

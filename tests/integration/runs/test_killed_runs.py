@@ -15,6 +15,7 @@ import pytest
 from builders.scenarios import small_scenario, star
 from harness.stopped_runs import even_if_stopped
 from instruments.kill_points import kill_points, listing
+from instruments.run_folders import way_of_values
 
 import psgdsim
 from psgdsim.base.errors import Interrupted, PsgdsimError, ScenarioError
@@ -37,7 +38,7 @@ SCENARIO: dict[str, Any] = small_scenario(
 ENGINES = {
     "event-driven": {"kind": "local_sgd", "period": 3},
     "vectorized": {"kind": "local_sgd", "period": 2},
-    "arrivals first": {"kind": "parameter_server", "sync": "async"},
+    "tape": {"kind": "parameter_server", "sync": "async"},
 }
 ENDS = {
     "max_steps": {"max_steps": 3},
@@ -124,7 +125,7 @@ def test_run_killed_after_the_last_checkpoint_resumes_to_the_same_results(
     killed = killed_at_the_end(SCENARIO | ENDS[end] | parts | {"world_size": 3}, tmp_path / "run")
     said: list[str] = []
     summary = psgdsim.resume(killed, announce=said.append).summary
-    assert (summary["engine"], summary["ended_by"]) == (engine, end)
+    assert (way_of_values(summary), summary["ended_by"]) == (engine, end)
     assert said[0].endswith(f"resumes after step {summary['steps']}")
     assert results(killed) == results(tmp_path / "run")
 

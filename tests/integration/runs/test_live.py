@@ -13,6 +13,7 @@ from typing import Any
 
 import numpy as np
 import pytest
+from instruments.run_folders import way_of_values
 
 import psgdsim
 from psgdsim.base.errors import Interrupted, PsgdsimError
@@ -35,7 +36,7 @@ ENGINES: dict[str, tuple[str, dict[str, Any]]] = {
     "few rows kept": ("event-driven", {"trace": "off"}),
     "vectorized": ("vectorized", MANY),
     "vectorized, few rows kept": ("vectorized", {**MANY, "trace": "off"}),
-    "arrivals first": ("arrivals first", {**MANY, "strategy": SERVER, "max_steps": 66}),
+    "tape": ("tape", {**MANY, "strategy": SERVER, "max_steps": 66}),
 }
 
 
@@ -64,7 +65,7 @@ def test_a_run_can_be_opened_while_it_is_under_way(case: str, tiny: dict[str, An
             assert len(seen[0].steps["step"]) + len(seen[0].evals["step"])  # read while they are there
 
     run = psgdsim.run(scenario, out=tmp_path / "run", progress=look)
-    assert run.summary["engine"] == engine
+    assert way_of_values(run.summary) == engine
     meanwhile = seen[0]
     assert meanwhile.summary["status"] == "running"
     assert 0 < meanwhile.summary["steps"] < run.summary["steps"] == meanwhile.summary["last_step"]
@@ -97,7 +98,7 @@ def test_a_real_run_can_be_opened_while_it_is_under_way(strategy: Any, tiny: dic
     assert rows_of(seen[0].evals) <= rows_of(run.evals)
 
 
-@pytest.mark.parametrize("case", ["ring", "server", "vectorized", "arrivals first"])
+@pytest.mark.parametrize("case", ["ring", "server", "vectorized", "tape"])
 def test_an_interrupted_run_has_all_its_evaluations(case: str, tiny: dict[str, Any], tmp_path: Path) -> None:
     def interrupt(_time: float, step: int, *_: object) -> None:
         if step == 5:

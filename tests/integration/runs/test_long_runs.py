@@ -6,6 +6,7 @@ import numpy as np
 import pytest
 from builders import churn
 from instruments.early_storage import store_early
+from instruments.run_folders import way_of_values
 
 import psgdsim
 from psgdsim.base.errors import PsgdsimError
@@ -20,7 +21,6 @@ from psgdsim.runs.folder import RunStart
 from psgdsim.runs.reused_run import ReusedRun
 from psgdsim.scenario.experiment import build
 from psgdsim.sim import run as engines
-from psgdsim.sim.arrivals_first import losses
 
 SCENARIO = churn.scenario({"kind": "all_reduce"}) | {
     "world_size": 2,
@@ -44,7 +44,7 @@ CASES = {
     "patience": ("event-driven", {"faults": CRASH, "target": {"metric": "train_loss", "patience": 30}}),
     "vectorized": ("vectorized", {"strategy": SERVER}),
     "untraced": ("vectorized", {"strategy": SERVER, "trace": "off"}),
-    "arrivals first": ("arrivals first", {"strategy": ASYNC}),
+    "tape": ("tape", {"strategy": ASYNC}),
 }
 
 
@@ -64,20 +64,19 @@ def test_rows_on_disk_change_no_result(case, tmp_path, monkeypatch):
     expected = tables(psgdsim.run(SCENARIO | changes, out=tmp_path / "memory"))
     store_early(monkeypatch)
     run = psgdsim.run(SCENARIO | changes, out=tmp_path / "disk")
-    assert (run.summary["engine"], tables(run)) == (engine, expected)
-    assert engine == "arrivals first" or run_checkpoints.load(run.folder, 30).ranks[0]["logs"]
+    assert (way_of_values(run.summary), tables(run)) == (engine, expected)
+    assert run_checkpoints.load(run.folder, 30).ranks[0]["logs"]
     assert len(run_checkpoints.load(run.folder, 30).ranks[0].get("decisions", ())) < 3
     lose_end(run.folder)
     assert tables(psgdsim.resume(run.folder)) == expected
 
 
-@pytest.mark.parametrize("case", ["ring", "arrivals first"])
+@pytest.mark.parametrize("case", ["ring", "tape"])
 def test_checkpoints_keep_their_size_and_need_their_rows(case, tmp_path, monkeypatch):
     engine, changes = CASES[case]
     monkeypatch.setattr(engines, "pays_off", lambda *_: engine != "event-driven")
     store_early(monkeypatch)
     monkeypatch.setattr(row_series, "BLOCK_ROWS", 1)
-    monkeypatch.setattr(losses, "MAX_INLINE_UPDATES", 5)
     psgdsim.run(SCENARIO | changes | {"evaluate": {"every": None}}, out=tmp_path)
     early, late = ((tmp_path / "checkpoints" / f"step-{step}.safetensors").stat().st_size for step in (10, 30))
     assert late < 1.05 * early

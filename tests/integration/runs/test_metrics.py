@@ -7,6 +7,7 @@ from dataclasses import replace
 
 import numpy as np
 import pytest
+from instruments.run_folders import way_of_values
 
 import psgdsim
 from psgdsim.core.metrics.measures import MetricSet
@@ -42,7 +43,7 @@ def assert_same(one, other, *, but=(), rel=0.0):
 
 @pytest.mark.parametrize(
     ("strategy", "engine"),
-    [({"kind": "all_reduce", "algorithm": "ring"}, "vectorized"), (ASYNC, "arrivals first")],
+    [({"kind": "all_reduce", "algorithm": "ring"}, "vectorized"), (ASYNC, "tape")],
 )
 def test_every_engine_gives_the_same_metrics(tiny, tmp_path, monkeypatch, strategy, engine):
     tiny |= {
@@ -54,7 +55,7 @@ def test_every_engine_gives_the_same_metrics(tiny, tmp_path, monkeypatch, strate
     plain = psgdsim.run(tiny, out=tmp_path / "plain")
     monkeypatch.setattr(engines, "FEW_RANKS", 0)
     fast = psgdsim.run(tiny, out=tmp_path / "fast")
-    assert (plain.summary["engine"], fast.summary["engine"]) == ("event-driven", engine)
+    assert (way_of_values(plain.summary), way_of_values(fast.summary)) == ("event-driven", engine)
     assert_same(plain, fast, rel=1e-4)
     losses = fast.evals["test_loss"]
     assert (fast.summary["ended_by"], losses[-1] <= 2.3 < losses[1:-1].min(initial=9)) == ("target", True)

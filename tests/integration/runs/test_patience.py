@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 
 import pytest
+from instruments.run_folders import way_of_values
 
 import psgdsim
 from psgdsim.core.metrics.base import MetricCriterion
@@ -31,7 +32,7 @@ def assert_stops_as_keras(run):
 
 
 @pytest.mark.parametrize(
-    ("strategy", "engine"), [({"kind": "all_reduce", "algorithm": "ring"}, "vectorized"), (ASYNC, "arrivals first")]
+    ("strategy", "engine"), [({"kind": "all_reduce", "algorithm": "ring"}, "vectorized"), (ASYNC, "tape")]
 )
 def test_engines_and_resumed_runs_stop_at_the_same_step(tiny, tmp_path, monkeypatch, strategy, engine):
     tiny |= EARLY | {"strategy": strategy}
@@ -44,7 +45,7 @@ def test_engines_and_resumed_runs_stop_at_the_same_step(tiny, tmp_path, monkeypa
     assert psgdsim.resume(whole.folder, overrides="target.patience=4").summary["steps"] > last
     monkeypatch.setattr(engines, "FEW_RANKS", 0)
     part = psgdsim.run(tiny | {"max_steps": last - 3}, out=tmp_path / "part").summary
-    assert (part["ended_by"], part["engine"]) == ("max_steps", engine)
+    assert (part["ended_by"], way_of_values(part)) == ("max_steps", engine)
     assert psgdsim.resume(tmp_path / "part", overrides="max_steps=400").summary["steps"] == last
 
 

@@ -7,6 +7,7 @@ import json
 import numpy as np
 import pytest
 from builders.scenarios import PATIENT, small_scenario
+from instruments.run_folders import way_of_values
 
 import psgdsim
 from psgdsim.core import columns
@@ -94,14 +95,12 @@ def test_the_column_of_an_early_release_is_not_taken_for_a_count(tmp_path):
     assert metric_over(early, "train_loss", "samples")[0] == pytest.approx(BATCH * STEPS)
 
 
-@pytest.mark.parametrize(
-    ("sync", "engine"), [("bsp", "vectorized"), ("async", "arrivals first"), ("ssp", "event-driven")]
-)
+@pytest.mark.parametrize(("sync", "engine"), [("bsp", "vectorized"), ("async", "tape"), ("ssp", "tape")])
 def test_every_engine_writes_a_new_column(sync, engine, tiny, tmp_path, monkeypatch):
     monkeypatch.setattr(
         columns, "_COMPUTED_COLUMNS", (*columns._COMPUTED_COLUMNS, ("bits", lambda step: 8 * step.nbytes))
     )
     strategy = {"kind": "parameter_server", "sync": sync, **({"staleness_bound": 1} if sync == "ssp" else {})}
     result = psgdsim.run(tiny | {"strategy": strategy, "world_size": 33, "execution": "batched"}, out=tmp_path / "run")
-    assert result.summary["engine"] == engine
+    assert way_of_values(result.summary) == engine
     assert result.steps["bits"].tolist() == (8 * result.steps["bytes"]).tolist()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 
 import pytest
+from instruments.run_folders import way_of_values
 
 import psgdsim
 from psgdsim import scenario
@@ -42,9 +43,9 @@ def expected_steps(run, ranks, seconds=SECONDS, period=1):
         (RING, range(4), "vectorized"),
         (LOCAL, range(4), "vectorized"),
         ({"kind": "parameter_server"}, range(5), "vectorized"),
-        (ASYNC, [4], "arrivals first"),
-        ({"kind": "ad_psgd"}, [0], "event-driven"),
-        (FEDAVG, [4], "event-driven"),
+        (ASYNC, [4], "tape"),
+        ({"kind": "ad_psgd"}, [0], "tape"),
+        (FEDAVG, [4], "tape"),
     ],
     ids=["ring", "local", "server", "async", "gossip", "fedavg"],
 )
@@ -56,7 +57,7 @@ def test_engines_evaluate_the_first_step_after_each_multiple(timed, tmp_path, mo
     assert 2 < len(steps) < 15
     monkeypatch.setattr(engines, "FEW_RANKS", 0)
     fast = psgdsim.run(timed, out=tmp_path / "fast")
-    assert (fast.summary["engine"], fast.evals["step"].tolist()) == (engine, steps)
+    assert (way_of_values(fast.summary), fast.evals["step"].tolist()) == (engine, steps)
 
 
 def test_evaluations_change_neither_the_clock_nor_the_values(timed, tmp_path):

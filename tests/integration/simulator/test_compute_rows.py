@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 from builders.scenarios import small_scenario, star
+from instruments.run_folders import way_of_values
 
 import psgdsim
 from psgdsim.core.compute_times import ComputeTime, compute_times, register_compute_time
@@ -63,7 +64,7 @@ def test_doubling_compute_rows_halves_the_compute_time(model, tmp_path, monkeypa
         ({"kind": "parameter_server"}, "event-driven"),
         ({"kind": "local_sgd", "period": 1}, "event-driven"),
         ({"kind": "all_reduce", "algorithm": "ring"}, "vectorized"),
-        ({"kind": "parameter_server", "sync": "async"}, "arrivals first"),
+        ({"kind": "parameter_server", "sync": "async"}, "tape"),
     ],
 )
 def test_the_same_rows_on_more_workers_take_less_time(strategy, engine, tmp_path):
@@ -73,7 +74,7 @@ def test_the_same_rows_on_more_workers_take_less_time(strategy, engine, tmp_path
     for num in sizes:
         changes = {"world_size": num, "batch_size": None, "global_batch_size": 120, "strategy": strategy}
         summary, said = run(tmp_path / str(num), **changes, **how, compute={**CONSTANT, "rows": 120})
-        assert (summary["engine"], summary["time_s"]) == (engine, pytest.approx(3 * 0.120 / num, rel=1e-9))
+        assert (way_of_values(summary), summary["time_s"]) == (engine, pytest.approx(3 * 0.120 / num, rel=1e-9))
         assert said == []
 
 

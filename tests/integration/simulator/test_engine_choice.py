@@ -1,4 +1,4 @@
-"""A faster engine runs only the keys that it lists, and an error in it is never hidden by the repeated run."""
+"""An error in a faster engine is never hidden by the repeated run."""
 
 from __future__ import annotations
 
@@ -12,27 +12,13 @@ import pytest
 
 from psgdsim.base.errors import StrategyError
 from psgdsim.cli.verify.execution import STRATEGIES, small_scenario
-from psgdsim.core.network_model import NetworkModel
 from psgdsim.core.node import Kernel
-from psgdsim.scenario import Scenario, from_dict
+from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
-from psgdsim.sim import fast_paths
 from psgdsim.sim import run as driver
 from psgdsim.sim.run import run_clock, run_sim
 
-ENGINES = {"ring": "vectorized", "synchronous server": "vectorized", "asynchronous server": "arrivals first"}
-
-
-class NewerNetwork(NetworkModel):
-    priority: bool = False
-
-
-class NewerScenario(Scenario):
-    noise: float = 0.0
-
-
-class ScenarioWithNewerNetwork(Scenario):
-    network: NewerNetwork = NewerNetwork()
+ENGINES = {"ring": "vectorized", "synchronous server": "vectorized", "asynchronous server": "event-driven"}
 
 
 @pytest.fixture(autouse=True)
@@ -49,49 +35,30 @@ def broken(*_arguments, **_keywords):
     raise KeyError("bug")
 
 
-@pytest.mark.parametrize("name", ["asynchronous server"])
-def test_a_new_key_takes_the_event_driven_engine_once_it_is_set(name):
-    experiment = experiment_of(name)
-    for noise, engine in ((0.0, ENGINES[name]), (1.0, "event-driven")):
-        scenario = NewerScenario.model_construct(**dict(experiment.scenario), noise=noise)
-        assert run_sim(replace(experiment, scenario=scenario)).engine == engine
-
-
-def test_arrivals_first_lists_the_keys_of_the_network_that_it_models():
-    experiment = experiment_of("asynchronous server", network={"message_overhead": {"nbytes": "40 B"}})
-    for priority in (False, True):
-        network = NewerNetwork.model_construct(**dict(experiment.scenario.network), priority=priority)
-        scenario = ScenarioWithNewerNetwork.model_construct(**{**dict(experiment.scenario), "network": network})
-        assert fast_paths.ARRIVALS_FIRST.applies(replace(experiment, scenario=scenario)) is not priority
-
-
-def test_the_engines_list_only_keys_that_exist():
-    listed = fast_paths.ARRIVALS_FIRST_KEYS
-    assert {key.partition(".")[0] for key in listed} <= set(Scenario.model_fields)
-
-
 @pytest.mark.parametrize(
     ("name", "place"),
     [
         ("ring", "vectorized.nodes.VectorizedNode.shortcut"),
         ("ring", "vectorized.training.VectorizedTraining.finish"),
         ("synchronous server", "group_clock.server.GroupServerNode.push"),
-        ("asynchronous server", "arrivals_first.gradients._update_loop"),
-        ("asynchronous server", "arrivals_first.gradients.AsyncUpdateRunner.add"),
     ],
 )
-def test_a_bug_in_an_engine_is_named_and_the_result_is_right(name, place, monkeypatch):
+def test_a_bug_in_an_engine_fails_the_run(name, place, monkeypatch):
     monkeypatch.setattr(f"psgdsim.sim.{place}", broken)
-    with pytest.warns(RuntimeWarning, match=f"the engine '{ENGINES[name]}' failed.*KeyError: 'bug'"):
-        outcome = run_sim(experiment_of(name))
-    exact = run_sim(experiment_of(name, execution="exact"))
-    assert (outcome.error, outcome.engine, outcome.rows) == (None, "event-driven", exact.rows)
+    with pytest.raises((KeyError, StrategyError), match=r"(?s)'bug'.*the engine 'vectorized' has failed"):
+        run_sim(experiment_of(name))
 
 
-def test_a_bug_in_the_clock_alone_is_named(monkeypatch):
+@pytest.mark.parametrize("place", ["backend.TapeBackend.play_stretch", "calls.CallFormat.pack"])
+def test_a_bug_in_the_tape_fails_the_run(place, monkeypatch):
+    monkeypatch.setattr(f"psgdsim.sim.values.tape.{place}", broken)
+    assert "KeyError: 'bug'" in str(run_sim(experiment_of("asynchronous server")).error)
+
+
+def test_a_bug_in_the_clock_alone_fails_the_run(monkeypatch):
     monkeypatch.setattr("psgdsim.sim.values.shapes.ShapeBackend.call", broken)
-    with pytest.warns(RuntimeWarning, match="the engine 'time only' failed.*KeyError: 'bug'"):
-        assert run_clock(experiment_of("ring", execution="exact")).error is None
+    with pytest.raises(StrategyError, match=r"(?s)'bug'.*the engine 'time only' has failed"):
+        run_clock(experiment_of("ring", execution="exact"))
 
 
 def test_a_bug_in_tracing_is_not_taken_for_an_untraceable_kernel(monkeypatch):
@@ -108,18 +75,18 @@ def test_an_error_of_the_user_names_its_rank_without_a_warning(name):
     assert "in the program of rank" in str(error)
 
 
-def test_an_optimizer_that_widens_its_state_takes_the_event_driven_engine_silently():
+def test_an_optimizer_that_widens_its_state_runs_on_a_tape():
     experiment = experiment_of("asynchronous server")
     transform = optax.GradientTransformation(lambda _: jnp.int32(0), lambda slope, state, _: (slope, state + 0.5))
     task = replace(experiment.task, optimizer=replace(experiment.task.optimizer, transform=lambda: transform))
     outcome = run_sim(replace(experiment, task=task))
-    assert (outcome.error, outcome.engine) == (None, "event-driven")
+    assert (outcome.error, outcome.ways) == (None, ["tape"])
 
 
-def test_a_kernel_that_reads_its_values_takes_the_event_driven_engine_silently(monkeypatch):
+def test_a_kernel_that_reads_its_values_runs_beside_a_tape(monkeypatch):
     experiment = experiment_of("asynchronous server")
     apply = experiment.task.apply.function
     on_host = Kernel("apply", lambda state, slope: apply(state, jax.tree.map(np.asarray, slope)))
     monkeypatch.setattr(type(experiment.task), "apply", property(lambda _: on_host))
     outcome = run_sim(experiment)
-    assert (outcome.error, outcome.engine) == (None, "event-driven")
+    assert (outcome.error, outcome.ways) == (None, ["tape"])

@@ -13,14 +13,13 @@ from builders.scenarios import small_scenario, star
 
 import psgdsim
 from psgdsim.core import run_checkpoints
-from psgdsim.core.node import Kernel, Node
+from psgdsim.core.node import Node
 from psgdsim.core.task import Task
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 from psgdsim.sim.node.sim_node import SimNode
 from psgdsim.sim.recovery.resuming import CALLS_VERSION
 from psgdsim.sim.run import run_sim
-from psgdsim.sim.values import chains
 from psgdsim.sim.values.eager import EagerBackend
 
 FEDAVG = {"kind": "fedavg", "client_fraction": 1.0, "local_epochs": 2}
@@ -47,21 +46,6 @@ CASES = {
         "faults": [{"kind": "slow", "rank": 1, "factor": 5, "at": "10 ms"}],
     },
 }
-DROPOUT = {"model": {**SCENARIO["model"], "dropout": 0.3}}
-SCHEDULED = {"optimizer": {"kind": "adam", "learning_rate": 0.01, "schedule": {"kind": "cosine", "total_steps": 20}}}
-CHAINED = {
-    "local_sgd": {"strategy": {"kind": "local_sgd", "period": 70}, "max_steps": 73, **DROPOUT},
-    "des_loc": {"strategy": {"kind": "des_loc", "period": 4, "first_moment_period": 3}, **SCHEDULED},
-    "no_loco": {"strategy": {"kind": "no_loco", "period": 4}},
-    "streaming_diloco": {
-        "strategy": {"kind": "streaming_diloco", "period": 6, "fragments": 2, "delay": 1},
-        "codec": {"kind": "cast", "dtype": "bfloat16"},
-        "codec_rate": "10 kB/s",
-    },
-    "async_diloco": {"strategy": {"kind": "async_diloco", "period": 4}, **SCHEDULED},
-    "easgd": {"strategy": {"kind": "easgd", "period": 4}, "max_steps": 3},
-}
-"""Strategies that end a step of the run after each local step."""
 
 
 @dataclass(frozen=True)
@@ -111,37 +95,6 @@ def test_the_loop_has_the_times_and_values_of_single_steps(case, monkeypatch):
     np.testing.assert_allclose(values_of(at_once), values_of(in_parts), rtol=1e-4, atol=1e-6)
 
 
-@pytest.mark.parametrize("case", CHAINED)
-def test_chained_steps_have_the_times_and_values_of_single_steps(case, monkeypatch):
-    experiment, lengths, run = build(from_dict(SCENARIO | {"max_steps": 9} | CHAINED[case])), [], chains.CallChain.run
-    monkeypatch.setattr(chains.CallChain, "run", lambda self: lengths.append(len(self.calls)) or run(self))
-    at_once = simulate(experiment)
-    assert max(lengths) >= min(3, experiment.task.schedule.last_step)
-    monkeypatch.setattr(chains, "MAX_CHAINED", 1)  # as in real mode
-    in_turn = simulate(experiment)
-    in_parts = simulate(unfused(experiment))
-    assert clock_of(at_once) == clock_of(in_turn) == clock_of(in_parts)
-    assert values_of(at_once).tobytes() == values_of(in_turn).tobytes()
-    np.testing.assert_allclose(values_of(at_once), values_of(in_parts), rtol=1e-3, atol=1e-4)
-
-
-def test_a_chain_is_cut_where_a_state_is_still_used():
-    def chained(state, calls):
-        lengths.append(len(calls))
-        return state + np.cumsum([0, *(each for [each] in calls[:-1])]), state + np.sum(calls)
-
-    kernel, lengths = Kernel("add", lambda state, more: (state, state + more), "gradient", chained=chained), []
-    deferred, state, numbers = chains.ChainScheduler(kernel, 1), np.int64(0), []
-    for more in range(1, 7):
-        number, state = deferred.call(state, more)
-        numbers.append(number)
-        if more == 3:
-            kept = state
-    assert not lengths
-    assert [each.numbers for each in (state, kept, *numbers)] == [21, 6, 0, 1, 3, 6, 10, 15]
-    assert lengths == [2, 3]
-
-
 def test_a_client_makes_one_call_per_round(monkeypatch):
     names, call = [], EagerBackend.call
     monkeypatch.setattr(
@@ -151,12 +104,11 @@ def test_a_client_makes_one_call_per_round(monkeypatch):
     assert (names.count("gradients"), names.count("apply")) == (2 * 3, 0)
 
 
-@pytest.mark.parametrize("strategy", [FEDAVG, {"kind": "local_sgd"}], ids=lambda each: each["kind"])
-def test_an_optimizer_may_change_the_type_of_its_state(strategy):
+def test_an_optimizer_may_change_the_type_of_its_state():
     def update(gradient, state, _params):
         return jax.tree.map(lambda leaf: -leaf * (1 + state), gradient), state + jnp.float32(0.25)
 
-    experiment = build(from_dict(SCENARIO | {"strategy": strategy}))
+    experiment = build(from_dict(SCENARIO))
     transform = optax.GradientTransformation(lambda _: jnp.int32(0), update)
     optimizer = replace(experiment.task.optimizer, transform=lambda: transform)
     experiment = replace(experiment, task=replace(experiment.task, optimizer=optimizer))
@@ -164,10 +116,7 @@ def test_an_optimizer_may_change_the_type_of_its_state(strategy):
     np.testing.assert_allclose(values_of(at_once), values_of(simulate(unfused(experiment))), rtol=1e-4, atol=1e-6)
 
 
-ELASTIC = {"kind": "local_sgd", "period": 1, "on_peer_loss": "drop"}
-FUSING = pytest.mark.parametrize(
-    "strategy", [FEDAVG, {"kind": "easgd", "period": 3}, {"kind": "all_reduce"}, ELASTIC], ids=lambda each: each["kind"]
-)
+FUSING = pytest.mark.parametrize("strategy", [FEDAVG, {"kind": "all_reduce"}], ids=lambda each: each["kind"])
 
 
 @FUSING

@@ -26,7 +26,7 @@ from psgdsim.sim.run import pays_off
 def test_convolutions_are_found(tiny, model, data, expected):
     task = build(from_dict(tiny | {"model": model, "data": data})).task
     assert task.has_convolutions is expected
-    assert task.gains_from_loops is pays_off(40, 10**4, 0, task) is not expected
+    assert pays_off(40, 10**4, 0, task) is not expected
     assert pays_off(10**6, 10**6, 0, task)  # the fast engines need less memory
 
 

@@ -38,8 +38,8 @@ def outcome(**changes):
         ({"world_size": 2, "execution": "exact"}, "event-driven"),
         ({"world_size": 3, "strategy": {"kind": "local_sgd", "period": 7}}, "vectorized"),
         ({"world_size": 3, "strategy": {"kind": "d_psgd"}}, "vectorized"),
-        ({"world_size": 2, "strategy": ASYNC}, "arrivals first"),
-        ({"world_size": 40, "trace": "steps", "topology": QUICK, "strategy": ASYNC}, "arrivals first"),
+        ({"world_size": 2, "strategy": ASYNC}, "event-driven"),
+        ({"world_size": 40, "trace": "steps", "topology": QUICK, "strategy": ASYNC}, "event-driven"),
     ],
 )
 def test_standstill_is_detected_when_steps_take_no_time(changes, engine):

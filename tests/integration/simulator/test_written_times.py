@@ -8,6 +8,7 @@ import numpy as np
 import pytest
 from builders.fault_cases import BASE, only, simulate
 from builders.scenarios import star
+from instruments.run_folders import way_of_values
 
 import psgdsim
 from psgdsim.base.units import TIME, horizon
@@ -19,7 +20,7 @@ RING, SERVER = {"kind": "all_reduce", "algorithm": "ring"}, {"kind": "parameter_
 ENGINES = {
     "event-driven": {"world_size": 2, "strategy": RING},
     "vectorized": {"world_size": 40, "strategy": RING, "trace": "steps"},
-    "arrivals first": {"world_size": 40, "strategy": SERVER, "trace": "steps"},
+    "tape": {"world_size": 40, "strategy": SERVER, "trace": "steps"},
 }
 LINE = star("8 Mbit/s", "0 s")
 MEGABYTE = np.zeros(250_000 - 20, np.float32)  # and the frame's own bytes: it takes 1 s
@@ -42,7 +43,7 @@ def test_a_million_steps_of_any_length_end_in_time(duration):
 def test_max_time_is_a_multiple_of_a_step(engine, tmp_path):
     scenario = {**BASE, **ENGINES[engine], "topology": STILL, "max_steps": None, "max_time": "1 s"}
     summary = psgdsim.run(scenario, out=tmp_path / "run").summary
-    assert (summary["engine"], summary["steps"]) == (engine, 10)
+    assert (way_of_values(summary), summary["steps"]) == (engine, 10)
 
 
 @pytest.mark.parametrize("engine", ENGINES)

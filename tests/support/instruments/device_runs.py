@@ -19,7 +19,6 @@ from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 from psgdsim.sim.run import run_sim
 from psgdsim.sim.values import to_numpy
-from psgdsim.sim.values.chains import ChainedValue
 from psgdsim.sim.values.vectorized import VectorizedBackend
 
 TOP_K = {"kind": "error_feedback", "codec": {"kind": "top_k", "ratio": 0.25}}
@@ -77,7 +76,7 @@ def one_by_one(name: str) -> dict[str, Any]:
     with mock.patch.object(RankLog, "record", lambda log, row: (found.update({log.rank: row}), record(log, row))):
         outcome = outcome_of(name, "exact")
     losses = [row["loss"] for _, row in sorted(found.items()) if "loss" in row]
-    arrays = [loss._array if isinstance(loss, ChainedValue) else loss.array for loss in losses]
+    arrays = [loss.array for loss in losses]
     return {
         "results": [trees.digest(outcome.models), outcome.time],
         "devices": [each.device.id for each in arrays],

@@ -1,16 +1,12 @@
-"""Make a short simulation move its rows, evaluations and losses to disk, as a long one does."""
+"""Make a short simulation move its rows and evaluations to disk, as a long one does."""
 
 import pytest
 
 from psgdsim.base.io import row_series
-from psgdsim.sim.arrivals_first import losses
-from psgdsim.sim.arrivals_first import run as arrivals_first
 from psgdsim.sim.recovery import row_archive
 
 
 def store_early(monkeypatch: pytest.MonkeyPatch, block_rows: int = 3, interval: int = 5) -> None:
     monkeypatch.setattr(row_series, "BLOCK_ROWS", block_rows)
     monkeypatch.setattr(row_archive, "NUM_RECENT_ROWS", 2)
-    monkeypatch.setattr(losses, "MAX_INLINE_UPDATES", 5 * interval)
-    for module in (row_archive, arrivals_first):
-        monkeypatch.setattr(module, "ARCHIVE_INTERVAL", interval)
+    monkeypatch.setattr(row_archive, "ARCHIVE_INTERVAL", interval)

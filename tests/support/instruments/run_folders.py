@@ -34,3 +34,8 @@ def assert_same_results(got: StoredRun, expected: StoredRun) -> None:
     first, second = files(got), files(expected)
     assert [name for name in first | second if first.get(name) != second.get(name)] == []
     assert list(got.params) == list(expected.params)
+
+
+def way_of_values(summary: dict[str, Any]) -> str:
+    """Return a run's engine, or `tape` for the event-driven engine on a tape."""
+    return "tape" if summary["engine"] == "event-driven" and "tape" in summary["ways"] else summary["engine"]

@@ -71,7 +71,6 @@ ADAM = {"kind": "adam", "learning_rate": 0.1}
         ("vectorized", {"strategy": {"kind": "pa"}}, 20),
         ("vectorized", {"strategy": {"kind": "diloco"}, "optimizer": ADAM}, 60),
         ("event-driven", {"strategy": {"kind": "d_psgd"}, "optimizer": ADAM}, 40),
-        ("arrivals first", {"strategy": {"kind": "asgd"}, "optimizer": ADAM}, 10),
         ("event-driven", {"strategy": {"kind": "fedavg", "client_fraction": 0.3}}, 3),
         ("event-driven", {"strategy": {"kind": "coded_shuffle", "redundancy": 2}, "batch_size": 45}, 360),  # 120 models
     ],
