@@ -170,7 +170,7 @@ def test_direct_pytorch_calls_match_calls_through_jax(strategy, optimizer, run, 
 
     def watched(host):
         compute = host.compute
-        host.compute = lambda call: functions.add(call.function) or compute(call)
+        host.compute = lambda *calls: functions.update(call.function for call in calls) or compute(*calls)
         return direct_of(host)
 
     changes = {"strategy": strategy, "optimizer": optimizer | {"learning_rate": 0.1}, "max_steps": 2, "batch_size": 10}

@@ -221,8 +221,9 @@ def test_a_pytorch_on_the_cpu_works_beside_a_jax_on_a_gpu(tiny, tmp_path, monkey
 
 
 def test_copies_keep_the_axes_of_ranks():
-    def compute(call):
-        call.outputs[".outputs"][...] = call.inputs["w"] * call.inputs[".seed"]
+    def compute(*calls):
+        for call in calls:
+            call.outputs[".outputs"][...] = call.inputs["w"] * call.inputs[".seed"]
 
     def call(w, seed):
         shapes = {".outputs": bridge.abstract_array((2,))}

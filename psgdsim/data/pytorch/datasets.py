@@ -79,7 +79,9 @@ def from_torch(
         indices = samples.train.indices, samples.test.indices
         has_labels = needs_labels and samples.train.owners is None
         labels = samples.labels(targets) if has_labels else [np.zeros_like(ids) for ids in indices]
-        reader = TorchSampleReader(_make_batch_reader(samples, collate_fn))
+        reader = TorchSampleReader(
+            _make_batch_reader(samples, collate_fn), is_plain=not collate_fn and samples.is_plain
+        )
         return finished(Dataset(indices[0], labels[0], indices[1], labels[1], num_outputs or 0, reader=reader), samples)
 
     def load(seed: int, *, demand: DataDemand | None = None) -> Dataset:
@@ -111,7 +113,7 @@ def _make_batch_reader(
     from torch.utils.data import default_collate
 
     def read(indices: np.ndarray) -> Any:
-        if collate_fn is None and (batch := samples.read_tensor_batch(indices.tolist())) is not None:
+        if collate_fn is None and (batch := samples.read_tensor_batch(indices)) is not None:
             return batch
         items = samples.read(indices.tolist())
         with as_dataset_error("collate_fn" if collate_fn else "samples that cannot be stacked need collate_fn="):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import weakref
 from collections.abc import Callable, Sequence
 from dataclasses import replace
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 from psgdsim.base.arrays.trees import shape_struct
 from psgdsim.base.errors import DatasetError, format_value
@@ -22,6 +22,9 @@ from psgdsim.data.targets import unlikely_classes
 
 NUM_PROBED: Final = 16
 """The number of samples on which a list of targets is compared with the samples' own."""
+
+_Values: TypeAlias = "Sequence[Any] | np.ndarray"
+"""The inputs or the targets of samples: one item each, or already stacked."""
 
 _NEGATIVE_ADVICE: Final = "; renumber them, or give a regression predict='number', or a PyTorch model a loss="
 _CUSTOM_LOSS_ADVICE: Final = "; other samples need a PyTorch model with loss="
@@ -48,6 +51,7 @@ def as_lazy_dataset(samples: TorchSamples, num_outputs: int | None, demand: Data
         _make_jittable_draw(weakref.proxy(pairs)),
         keeps_axes=has_images and not pairs.is_tensor,
         tensor_dtype=pairs.tensor_dtype,
+        is_plain=samples.is_plain,
     )
     data = Dataset(
         inputs[0], targets[0], inputs[1], targets[1], pairs.num_outputs, has_images=has_images, reader=reader
@@ -109,22 +113,33 @@ class _PairReader:
 
     def inputs(self, indices: np.ndarray) -> np.ndarray:
         """Return the inputs that evaluations see."""
+        if (batch := self._samples.read_tensor_batch(indices)) is not None:
+            self._cache_targets(indices.tolist(), _to_array(batch[1]))
+            return self._convert_inputs(indices.tolist(), _to_array(batch[0]))
         pairs = self._samples.map_seeded(indices.tolist(), _require_pair)
         self._cache_targets(indices.tolist(), [target for _, target in pairs])
         return self._convert_inputs(indices.tolist(), [x for x, _ in pairs])
 
     def targets(self, indices: np.ndarray) -> Any:
         """Return the targets of the samples at `indices`."""
-        new = indices[~self._is_cached[indices]].tolist()
-        self._cache_targets(new, self._samples.map_seeded(new, lambda sample: _require_pair(sample)[1]))
+        new = indices[~self._is_cached[indices]]
+        if (batch := self._samples.read_tensor_batch(new)) is not None:
+            targets: _Values = _to_array(batch[1])
+        else:
+            targets = self._samples.map_seeded(new.tolist(), lambda sample: _require_pair(sample)[1])
+        self._cache_targets(new.tolist(), targets)
         return self._target_cache[indices]
 
-    def _cache_targets(self, indices: list[int], targets: list[Any]) -> None:
+    def _cache_targets(self, indices: list[int], targets: _Values) -> None:
         self._target_cache[indices], self._is_cached[indices] = self._convert_targets(indices, targets), True
 
     def draw(self, ids: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
         """Return the inputs and targets of training samples, from one draw of the global generators."""
-        indices = self._samples.train.indices[ids].tolist()
+        places = self._samples.train.indices[ids]
+        indices = places.tolist()
+        if (batch := self._samples.read_tensor_batch(places)) is not None:
+            inputs, targets = _to_array(batch[0]), _to_array(batch[1])
+            return self._convert_inputs(indices, inputs), self._convert_targets(indices, targets)
         pairs = self._map_samples(indices, self._samples.read(indices), _require_pair)
         return self._convert_inputs(indices, [x for x, _ in pairs]), self._convert_targets(
             indices, [y for _, y in pairs]
@@ -137,27 +152,29 @@ class _PairReader:
             for array in (self._convert_inputs([], []), self._target_cache)
         )
 
-    def _convert_inputs(self, indices: Sequence[int], inputs: Sequence[Any]) -> np.ndarray:
+    def _convert_inputs(self, indices: Sequence[int], inputs: _Values) -> np.ndarray:
         batch = self._stack(indices, inputs, self._shape, "an input")
         batch = scale_pixels(batch, 255, "unit") if self.is_scaled else batch.astype(self._dtype, copy=False)
         return np.moveaxis(batch, 1, -1) if self.is_tensor and batch.ndim == 4 else batch
 
-    def _convert_targets(self, indices: Sequence[int], targets: Sequence[Any]) -> np.ndarray:
+    def _convert_targets(self, indices: Sequence[int], targets: _Values) -> np.ndarray:
         batch = self._stack(indices, targets, self._first_target.shape, "a target")
         batch = batch.reshape(len(indices), *self._target_cache.shape[1:]).astype(self._target_cache.dtype)
         self._check_classes(indices, batch)
         return batch
 
     def _check_classes(self, indices: Any, classes: np.ndarray) -> None:
-        if self._num_classes is not None and len(
-            invalid := np.argwhere((classes < 0) | (classes >= self._num_classes))
-        ):
+        if self._num_classes is not None and (is_invalid := (classes < 0) | (classes >= self._num_classes)).any():
+            invalid = np.argwhere(is_invalid)
             got = classes[tuple(invalid[0])]
             advice = _NEGATIVE_ADVICE if got < 0 else "; give num_outputs"
             where = self._samples.name(int(indices[invalid[0][0]]))
             raise DatasetError(f"data: {where}: expected classes from 0 to {self._num_classes - 1}; got {got}{advice}")
 
-    def _stack(self, indices: Sequence[int], values: Sequence[Any], shape: tuple[int, ...], noun: str) -> np.ndarray:
+    def _stack(self, indices: Sequence[int], values: _Values, shape: tuple[int, ...], noun: str) -> np.ndarray:
+        if isinstance(values, np.ndarray):
+            return values
+
         def check_shape(value: Any) -> np.ndarray:
             if (array := _to_array(value)).shape != shape:
                 raise SampleFormatError(

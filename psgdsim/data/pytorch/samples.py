@@ -6,16 +6,19 @@ import bisect
 import itertools
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from functools import cached_property
 from typing import Any, Final, NamedTuple
 
 from psgdsim.base import rng
 from psgdsim.base.errors import DatasetError, error_location, format_value
-from psgdsim.base.lazy import np
+from psgdsim.base.lazy import LazyModule, np
 from psgdsim.base.randomness.global_rng import seed_all, seeded
 from psgdsim.data.base import DataDemand
 from psgdsim.data.pytorch.nested_lists import Collation, holds_datasets, is_dataset, may_hold_datasets
 from psgdsim.data.source import DataProvenance
 from psgdsim.data.splits import fixed_permutation
+
+_torch: Any = LazyModule("torch")
 
 LABEL_KEYS: Final = ("label", "labels", "target", "y")
 """The keys that may hold the class label in a dict sample."""
@@ -47,6 +50,14 @@ class SampleSplit(NamedTuple):
     def select(self, ids: np.ndarray) -> SampleSplit:
         """Return the samples at the positions `ids`."""
         return SampleSplit(self.indices[ids], None if self.owners is None else self.owners[ids])
+
+
+class _TensorRows(NamedTuple):
+    """The `TensorDataset` behind each `Dataset`, and for each sample the number of its own, and its row there."""
+
+    datasets: list[Any]
+    owners: np.ndarray
+    rows: np.ndarray
 
 
 class TorchSamples:
@@ -122,22 +133,41 @@ class TorchSamples:
                     raise
         return samples
 
-    def read_tensor_batch(self, ids: Sequence[int]) -> list[Any] | None:
-        """Return the batch of `default_collate` in one step, if the samples are rows of one `TensorDataset`."""
-        from torch import tensor
-        from torch.utils.data import Subset, TensorDataset
+    @property
+    def is_plain(self) -> bool:
+        """Whether all samples are rows of `TensorDataset`s with the same columns, which `read_tensor_batch` reads."""
+        return self._tensor_rows is not None
 
-        owner = self._dataset_index(min(ids, default=0))
-        if owner != self._dataset_index(max(ids, default=-1)):
+    @cached_property
+    def _tensor_rows(self) -> _TensorRows | None:
+        datasets, rows = [], []
+        for name, dataset in self._named_datasets:
+            with as_dataset_error(name):
+                if (found := _underlying_rows(dataset)) is None:
+                    return None
+            datasets.append(found[0])
+            rows.append(found[1])
+        forms = {tuple((column.shape[1:], column.dtype, column.device) for column in each.tensors) for each in datasets}
+        owners = np.repeat(np.arange(len(rows), dtype=np.int32), np.diff(self._starts))
+        return _TensorRows(datasets, owners, np.concatenate(rows)) if len(forms) == 1 else None
+
+    def read_tensor_batch(self, ids: np.ndarray) -> list[Any] | None:
+        """Return the batch of `default_collate` in one step; None unless the samples are plain, or without any."""
+        if self._tensor_rows is None or not len(ids):
             return None
-        dataset, indices = self._named_datasets[owner][1], [i - self._starts[owner] for i in ids]
-        with as_dataset_error(self._named_datasets[owner][0]):
-            while type(dataset) is Subset:
-                dataset, indices = dataset.dataset, [dataset.indices[i] for i in indices]
-            if type(dataset) is not TensorDataset or not all(map(_is_plain_tensor, dataset.tensors)):
-                return None
-            rows = tensor(indices)
-            return [column[rows] for column in dataset.tensors]
+        owners = self._tensor_rows.owners[ids]
+        if (owners == owners[0]).all():
+            return self._read_rows(owners[0], ids)
+        order = np.argsort(owners, kind="stable")
+        groups = np.split(order, np.flatnonzero(np.diff(owners[order])) + 1)
+        parts = [self._read_rows(owners[group[0]], ids[group]) for group in groups]
+        places = _torch.from_numpy(np.argsort(order))
+        return [_torch.cat(columns)[places] for columns in zip(*parts, strict=True)]
+
+    def _read_rows(self, owner: int, ids: np.ndarray) -> list[Any]:
+        assert self._tensor_rows is not None
+        rows = _torch.from_numpy(self._tensor_rows.rows[ids])
+        return [column[rows] for column in self._tensor_rows.datasets[owner].tensors]
 
     def map_seeded(self, ids: Sequence[int], function: Callable[[Any], Any]) -> list[Any]:
         """Apply `function` to each sample, read with a fixed seed so that transforms are reproducible."""
@@ -250,7 +280,18 @@ def _hold_out(split: SampleSplit, share: float) -> tuple[SampleSplit, SampleSpli
     return split.select(np.concatenate(train)), split.select(np.concatenate(test))
 
 
-def _is_plain_tensor(tensor: Any) -> bool:
-    from torch import Tensor, strided
+def _underlying_rows(dataset: Any) -> tuple[Any, np.ndarray] | None:
+    """Return the `TensorDataset` of plain tensors behind any `Subset`s, and the rows of the samples; None if none."""
+    from torch.utils.data import Subset, TensorDataset
 
-    return type(tensor) is Tensor and tensor.layout == strided and tensor.is_contiguous()
+    if type(dataset) is TensorDataset:
+        return (dataset, np.arange(len(dataset))) if all(map(_is_plain_tensor, dataset.tensors)) else None
+    if type(dataset) is not Subset or (inner := _underlying_rows(dataset.dataset)) is None:
+        return None
+    indices, (tensors, rows) = np.asarray(dataset.indices), inner
+    are_valid = indices.ndim == 1 and indices.dtype.kind in "iu" and ((indices >= 0) & (indices < len(rows))).all()
+    return (tensors, rows[indices]) if are_valid else None  # reading single samples names a wrong one
+
+
+def _is_plain_tensor(tensor: Any) -> bool:
+    return type(tensor) is _torch.Tensor and tensor.layout == _torch.strided and tensor.is_contiguous()

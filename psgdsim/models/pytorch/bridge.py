@@ -9,11 +9,13 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from psgdsim.base.arrays.tensors import to_numpy
+from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.lazy import jax, jnp, np
 from psgdsim.base.types import Array, Key, Params
 from psgdsim.base.xla import plugins
 from psgdsim.models.base import split_state, torch_seed
 from psgdsim.models.host import HostCall, HostExecutor, read_only
+from psgdsim.models.pytorch import stacked
 from psgdsim.models.pytorch.network import TorchNetwork
 from psgdsim.models.pytorch.tensors import torch
 
@@ -134,10 +136,19 @@ def _call_with_copies(host: HostExecutor, function: str, shapes: Arrays, inputs:
 
 
 def _dispatch_call(host: HostExecutor, whole: HostCall) -> None:
+    if _is_worth_stacking(whole) and host.can_stack():
+        with contextlib.suppress(PsgdsimError):  # the single calls report it in their terms
+            host.run([stacked.stacked_call(whole)])
+            return
     calls = list(_split_by_rank(whole))
     if whole.function in ("outputs", "token scores"):
         calls = [part for call in calls for part in _split_by_samples(call, host.evaluation_rows)]
     host.run(calls)
+
+
+def _is_worth_stacking(call: HostCall) -> bool:
+    losses = call.outputs[".loss"] if call.function == "gradient" else None
+    return losses is not None and losses.ndim == 1 and len(losses) >= stacked.MIN_RANKS
 
 
 def _split_by_rank(call: HostCall) -> Iterator[HostCall]:
@@ -145,10 +156,10 @@ def _split_by_rank(call: HostCall) -> Iterator[HostCall]:
     if not call.inputs[".seed"].ndim:
         yield call
         return
+    shared = {name: array[0, ...] for name, array in call.inputs.items() if len(array) == 1}  # one object for all
     for rank in range(len(next(iter(call.outputs.values())))):
-        inputs, outputs = (
-            {name: array[rank % len(array), ...] for name, array in group.items()} for group in call[1:3]
-        )
+        inputs = {name: shared[name] if name in shared else array[rank, ...] for name, array in call.inputs.items()}
+        outputs = {name: array[rank, ...] for name, array in call.outputs.items()}
         yield from _split_by_rank(HostCall(call.function, inputs, outputs))
 
 

@@ -20,11 +20,12 @@ from psgdsim.base.libraries.extras import install_command
 from psgdsim.base.system.platforms import IS_LINUX
 from psgdsim.base.system.processes import allow_loader_processes
 from psgdsim.base.types import Params
+from psgdsim.base.user_code.home_thread import call_in_home_thread
 from psgdsim.base.xla import plugins
 from psgdsim.models.base import Facts, Model, ModelContext, PreparedModelInfo, PretrainedVocabulary, Setup, StateMode
 from psgdsim.models.host import HostExecutor, is_only_checking
 from psgdsim.models.modules import Predict, loss_and_accuracy
-from psgdsim.models.pytorch import calls, cpu_redirect, devices, losses, trial_passes
+from psgdsim.models.pytorch import calls, cpu_redirect, devices, losses, stacked, trial_passes
 from psgdsim.models.pytorch.bridge import JaxTorchBridge, abstract_array
 from psgdsim.models.pytorch.devices import torch_scope
 from psgdsim.models.pytorch.direct import make_direct_calls
@@ -185,9 +186,10 @@ def _make_executor(network: TorchNetwork) -> HostExecutor:
         network.warnings.append(network.not_repeatable_message)
     # Where there is an accelerator, autograd starts threads, and refuses to work in a fork.
     can_fork = is_repeatable and IS_LINUX and is_on_cpu and devices.usable_accelerator() is None
-    execute = functools.partial(calls.execute_call, network)
+    execute = functools.partial(calls.execute_calls, network)
     device = devices.device_name(network.device)
-    return HostExecutor(execute, device, devices.num_threads(), can_fork, calls.evaluation_rows(network))
+    can_stack = functools.cache(lambda: is_repeatable and call_in_home_thread(lambda: stacked.can_stack(network)))
+    return HostExecutor(execute, device, devices.num_threads(), can_fork, calls.evaluation_rows(network), can_stack)
 
 
 def _stands_in_for_accelerator(network: TorchNetwork) -> bool:

@@ -7,15 +7,16 @@ name does.
 from __future__ import annotations
 
 import functools
+import itertools
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from psgdsim.base.errors import DatasetError, PsgdsimError, format_error
 from psgdsim.base.lazy import np
 from psgdsim.models.host import HostCall
-from psgdsim.models.pytorch import direct
-from psgdsim.models.pytorch.devices import torch_scope
+from psgdsim.models.pytorch import direct, stacked
+from psgdsim.models.pytorch.devices import reseed, torch_scope
 from psgdsim.models.pytorch.masks import token_scores
 from psgdsim.models.pytorch.network import TorchNetwork
 from psgdsim.models.pytorch.rounds import ROUND, decode_round_context, run_round
@@ -41,16 +42,52 @@ def evaluation_rows(network: TorchNetwork) -> int:
     return max(EVAL_ROWS_PER_CALL, EVAL_ACTIVATIONS // (positions * width))
 
 
-def execute_call(network: TorchNetwork, call: HostCall) -> None:
-    """Make a call in this process."""
-    try:
-        with torch_scope(int(call.inputs[".seed"]), network.device):
-            tensors = {name: to_input_tensor(array) for name, array in call.inputs.items() if name != ".seed"}
-            may_train = call.function in (SPLIT_SCORES, direct.STEPS) or network.round_fn is not None
-            with network.use_tensors(tensors, is_changed=may_train), network.forbid_mutation(may_train=may_train):
-                _write_outputs(_FUNCTIONS[call.function](network, tensors), call.outputs)
-    except Exception as error:  # jax passes on only its text
-        raise PsgdsimError(format_user_error(error) + _round_suffix(call)) from None
+def execute_calls(network: TorchNetwork, *calls: HostCall) -> None:
+    """Make calls in this process; neighbours with the same parameters share one set of guards."""
+    for _, group in itertools.groupby(calls, functools.partial(_guard_key, network)):
+        together = list(group)
+        try:
+            with torch_scope(int(together[0].inputs[".seed"]), network.device):
+                is_valid = _execute_together(network, together)
+        except Exception as error:  # jax passes on only its text
+            raise PsgdsimError(format_user_error(error) + _round_suffix(together[0])) from None
+        for call in () if is_valid else together:
+            execute_calls(network, call)
+
+
+def _may_train(network: TorchNetwork, call: HostCall) -> bool:
+    return call.function in (SPLIT_SCORES, direct.STEPS) or network.round_fn is not None
+
+
+def _guard_key(network: TorchNetwork, call: HostCall) -> object:
+    """Return what is equal for calls that leave the module as they have found it, and have the same parameters."""
+    if network.state or _may_train(network, call):
+        return id(call)
+    return call.function, [id(call.inputs.get(name)) for name in network.trained]
+
+
+def _execute_together(network: TorchNetwork, calls: Sequence[HostCall]) -> bool:
+    """Make calls with one `_guard_key`; return whether each has had the parameters that it would have alone."""
+    first, may_train = calls[0], _may_train(network, calls[0])
+    shared = {
+        name: to_input_tensor(first.inputs[name]) for name in (*network.trained, *network.state) if name in first.inputs
+    }
+    with network.use_tensors(shared, is_changed=may_train), network.forbid_mutation(may_train=may_train):
+        for call in calls:
+            if call is not first:
+                reseed(int(call.inputs[".seed"]), network.device)
+            own = {
+                name: to_input_tensor(array)
+                for name, array in call.inputs.items()
+                if name not in shared and name != ".seed"
+            }
+            _write_outputs(_FUNCTIONS[call.function](network, shared | own), call.outputs)
+        # The guard compares only some entries of a large parameter.
+        return len(calls) == 1 or all(_is_unchanged(network, name, first.inputs[name]) for name in shared)
+
+
+def _is_unchanged(network: TorchNetwork, name: str, array: Any) -> bool:
+    return bool(torch.equal(network.tensor(name).data, network.to_module(name, tensor_view(array))))
 
 
 def _round_suffix(call: HostCall) -> str:
@@ -122,4 +159,5 @@ _FUNCTIONS: Final[dict[str, Callable[[Any, Tensors], Tensors]]] = {
     ROUND: run_round,
     direct.GRADIENT: direct.compute_gradient,
     direct.STEPS: direct.run_sgd_steps,
+    stacked.STACKED_GRADIENTS: stacked.compute_stacked,
 }

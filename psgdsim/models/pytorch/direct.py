@@ -15,7 +15,7 @@ from psgdsim.base.lazy import np
 from psgdsim.base.types import Params, SgdSettings
 from psgdsim.base.xla import host_arrays
 from psgdsim.models.base import DirectCalls, split_state
-from psgdsim.models.host import HostCall, HostExecutor, read_only
+from psgdsim.models.host import HostCall, HostExecutor, collecting_calls, read_only
 from psgdsim.models.pytorch.devices import reseed
 from psgdsim.models.pytorch.network import TorchNetwork
 from psgdsim.models.pytorch.tensors import Tensor, Tensors, torch
@@ -99,16 +99,17 @@ def _allocate_contiguously(like: Params) -> dict[str, Any]:
 def make_direct_calls(host: HostExecutor) -> DirectCalls:
     """Return the plain calls of a host."""
 
-    def call(function: str, inputs: dict[str, Any], arrays: Params, extra_outputs: dict[str, Any]) -> dict[str, Any]:
-        arguments = {name: read_only(array) for name, array in (arrays | inputs).items()}
-        outputs = (_allocate_contiguously if function == GRADIENT else _allocate_separately)(
-            {name: arguments[name] for name in arrays}
-        ) | extra_outputs
-        host.run([HostCall(function, arguments, outputs)])
-        return {name: read_only(array) for name, array in outputs.items()}
+    def run(call: HostCall) -> dict[str, Any]:
+        host.run([call])
+        return {name: read_only(array) for name, array in call.outputs.items()}
 
     def batch_gradient(params: Params, ids: Any, seed: Any) -> tuple[Any, Params]:
-        results = call(GRADIENT, {".ids": ids, ".seed": seed}, params, {".loss": np.empty((), np.float32)})
+        postponed = collecting_calls()
+        as_input = read_only if postponed is None else postponed.as_input
+        arrays = {name: as_input(array) for name, array in params.items()}
+        outputs = _allocate_contiguously(arrays) | {".loss": np.empty((), np.float32)}
+        call = HostCall(GRADIENT, arrays | {".ids": read_only(ids), ".seed": read_only(seed)}, outputs)
+        results = run(call) if postponed is None else postponed.add(host, call)
         return results.pop(".loss"), results
 
     def descend(
@@ -116,8 +117,9 @@ def make_direct_calls(host: HostExecutor) -> DirectCalls:
     ) -> tuple[Any, Params, list[Any]]:
         names = [_MOMENTUM_PREFIX + name for name in sorted(split_state(params)[0]) if momenta]
         inputs = {".ids": ids, ".seeds": seeds, ".seed": 0, ".descent": np.array([rate, *descent], float)}
-        arrays = params | dict(zip(names, momenta, strict=True))
-        results = call(STEPS, inputs, arrays, {".losses": np.empty(len(ids), np.float32)})
+        arrays = {name: read_only(array) for name, array in (params | dict(zip(names, momenta, strict=True))).items()}
+        outputs = _allocate_separately(arrays) | {".losses": np.empty(len(ids), np.float32)}
+        results = run(HostCall(STEPS, arrays | {name: read_only(array) for name, array in inputs.items()}, outputs))
         return results[".losses"], {name: results[name] for name in params}, [results[name] for name in names]
 
     return DirectCalls(batch_gradient, descend)

@@ -141,13 +141,27 @@ class TorchNetwork:
             drawn = self.problem.reader.read(to_numpy(ids))
             inputs, targets = (to_tensor(b) if a is None else a for a, b in zip((inputs, targets), drawn, strict=True))
         if not self.problem.has_masks:
-            return self.add_auxiliary_loss(
-                self.loss_fn(self.outputs(inputs, is_training=True), targets.to(self.device))
-            )
+            return self.batch_loss([inputs, targets])
         mask = targets >= 0
         logits = masks.masked_logits(self, inputs, mask, is_training=True)
         loss = self.add_auxiliary_loss(self.loss_fn(logits, targets[mask].to(self.device)))
         return masks.scale_gradient(loss, len(logits) / (len(targets) * self.problem.answer_length))
+
+    def batch_loss(self, batch: list[Tensor]) -> Tensor:
+        """Return the mean training loss of one of `stacked_batches`."""
+        inputs, targets = batch
+        return self.add_auxiliary_loss(self.loss_fn(self.outputs(inputs, is_training=True), targets.to(self.device)))
+
+    def stacked_batches(self, inputs: Tensor | None, targets: Tensor | None, ids: Tensor) -> list[Tensor]:
+        """Return the batches of several ranks, given the arguments of `loss` with a first axis of ranks."""
+        if inputs is not None and targets is not None:
+            return [inputs, targets]
+        assert self.problem.reader is not None
+        return [to_tensor(rows).unflatten(0, ids.shape) for rows in self.problem.reader.read(to_numpy(ids).ravel())]
+
+    def user_functions(self) -> list[Any]:
+        """Return the user's code that a gradient calls, besides the module."""
+        return []
 
     def add_auxiliary_loss(self, loss: Tensor) -> Tensor:
         """Add the loss terms that the module computed in the last forward pass."""

@@ -35,6 +35,10 @@ EvaluateFn = Callable[..., Any]
 NUM_PROBED: Final = 256
 """`evaluate` is tried on this many samples before a run; a score such as the AUC needs several classes."""
 
+NUM_EVALUATION_CALLS: Final = 128
+MAX_CALL_NBYTES: Final = 2**24
+"""A large evaluation has this many calls, enough to keep all cores busy, unless their inputs would be larger."""
+
 _COUNT: Final = ".count"
 
 _LARGER_IS_BETTER: Final = re.compile(
@@ -175,6 +179,23 @@ class UserLossNetwork(TorchNetwork):
             return results["loss"]
         return scale_gradient(results["loss"], results[_COUNT].item() / (len(inputs) * self.term_counter.mean))
 
+    def batch_loss(self, batch: list[Tensor]) -> Tensor:
+        """Return the training loss of one of `stacked_batches`."""
+        if self.term_counter is not None:
+            raise ValueError("the terms of stacked batches cannot be counted")
+        return self._loss_values(batch, is_training=True)["loss"]
+
+    def stacked_batches(self, inputs: Tensor | None, targets: Tensor | None, _ids: Tensor) -> list[Tensor]:
+        """Return the batches of several ranks, which are read as one."""
+        assert inputs is not None
+        assert targets is not None
+        columns = self.batch(inputs.flatten(0, 1), targets.flatten(0, 1))
+        return [column.unflatten(0, (-1, inputs.shape[1])) for column in columns]
+
+    def user_functions(self) -> list[Any]:
+        """Return the loss."""
+        return [self._loss]
+
     def evaluated_loss(self, ids: np.ndarray) -> float:
         """Return the loss of the training samples `ids` in an evaluation."""
         return float(self._evaluate_batch(*self.read_rows(ids))["loss"].item())
@@ -234,14 +255,15 @@ class UserLossNetwork(TorchNetwork):
         count = {}
         if self.term_counter is not None:
             count[_COUNT] = torch.tensor(self.term_counter.count_batch(batch), dtype=torch.float64)
+        return self._loss_values(batch, is_training=is_training, has_metrics=has_metrics) | count
+
+    def _loss_values(self, batch: Any, *, is_training: bool, has_metrics: bool = False) -> Tensors:
         results = self.loss_of_batch(batch, is_training=is_training)
         if not isinstance(results, Mapping | torch.Tensor) or (isinstance(results, Mapping) and "loss" not in results):
             got = f"the keys {[*results]}" if isinstance(results, Mapping) else f"a {type(results).__name__}"
             raise ValueError(f"loss: expected it to return a tensor, or a dict with 'loss' and metrics; got {got}")
         values = results if isinstance(results, Mapping) else {"loss": results}
-        return {
-            name: to_scalar_tensor("loss", name, values[name]) for name in (values if has_metrics else ["loss"])
-        } | count
+        return {name: to_scalar_tensor("loss", name, values[name]) for name in (values if has_metrics else ["loss"])}
 
     def loss_of_batch(self, batch: Any, *, is_training: bool) -> Any:
         """Call the user's loss; an evaluation stays in eval mode even if the loss calls `train()`."""
@@ -282,9 +304,9 @@ def make_user_loss(network: UserLossNetwork, host: HostExecutor) -> UserLoss:
     if network.evaluate is not None:
         return _make_split_evaluation(network, host)
     rows, names = network.rows, network.metric_names
-    num = rows * math.ceil(EVAL_ROWS_PER_CALL / rows)
 
     def scores(params: Any, inputs: Any, targets: Any, num_samples: int) -> dict[str, Any]:
+        num = rows * math.ceil(_rows_per_call(inputs) / rows)
         arrays = {name: read_only(array) for name, array in params.items()}
         results, calls = np.empty((math.ceil(len(inputs) / rows), len(names) + 1)), []
         for at in range(0, len(inputs), num):
@@ -300,6 +322,12 @@ def make_user_loss(network: UserLossNetwork, host: HostExecutor) -> UserLoss:
         return dict(zip(names, results.repeat(rows, axis=0)[: len(inputs)].T, strict=True)) | terms
 
     return UserLoss(network.goals, rows, scores, needs_full_batches=network.needs_full_batches)
+
+
+def _rows_per_call(inputs: Any) -> int:
+    """Return how many samples one call scores; it does so batch by batch, and only copies the inputs whole."""
+    fitting = MAX_CALL_NBYTES // max(1, inputs[:1].nbytes)
+    return max(EVAL_ROWS_PER_CALL, min(len(inputs) // NUM_EVALUATION_CALLS, fitting))
 
 
 def _make_split_evaluation(network: UserLossNetwork, host: HostExecutor) -> UserLoss:

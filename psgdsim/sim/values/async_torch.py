@@ -2,7 +2,8 @@
 
 A compiled function with a callback blocks until the result is ready. Such a gradient is therefore called in another
 thread, and the program gets handles at once. Kernels that need the gradient wait in the same way. The functions and
-arguments are the same as in the eager backend, and so are the bits.
+arguments are the same as in the eager backend, and so are the bits. Gradients that are too short to be worth another
+thread are `gathered` instead.
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ from psgdsim.base.types import Array, PyTree
 from psgdsim.core.node import Kernel, call_on_host
 from psgdsim.sim.values.eager import EagerBackend, KernelCallCache, make_read_only
 from psgdsim.sim.values.fork_pool import has_thread_local_config
+from psgdsim.sim.values.gathered import GradientGatherer
 from psgdsim.sim.values.handles import (
     Arguments,
     Leaf,
@@ -73,6 +75,7 @@ class AsyncTorchBackend(EagerBackend):
         self._num_threads = num_threads
         self._threads = ThreadPoolExecutor(num_threads, "gradient")
         self._shapes = ShapeBackend()
+        self._gatherer = GradientGatherer()
         self._is_deferrable: dict[TracedKernel, bool] = {}
         self._gradients: deque[Future[None]] = deque()
         self._calls: deque[Future[None]] = deque()
@@ -87,11 +90,14 @@ class AsyncTorchBackend(EagerBackend):
         is_gradient = kernel.kind == "gradient"
         if not (is_gradient or awaited) or self._has_own_settings:
             return None
+        if not awaited and (gathered := self._gatherer.postpone(kernel, leaves, tree)) is not None:
+            return gathered
         if kernel.is_concurrent and self._are_all_busy:
             return None  # a collective's many small calls are cheaper in this thread
         traced = self._shapes.cached_trace(kernel, tree.unflatten(leaves))
         if traced is None or not self._returns_arrays(traced, leaves, tree):
             return None
+        self._gatherer.make_needed(leaves)
         call = _AsyncCall(kernel, leaves, tree, traced)
         handles = call.handles()
         call.start(awaited, self._threads.submit)

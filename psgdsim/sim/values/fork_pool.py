@@ -15,7 +15,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor, wait
-from functools import partial
+from functools import cache, partial
 from typing import Final, TypeVar
 
 from psgdsim.base.errors import PsgdsimError
@@ -25,12 +25,15 @@ from psgdsim.base.system.budget import core_budget, memory_budget
 from psgdsim.base.system.memory import resident_nbytes
 from psgdsim.base.user_code.home_thread import call_in_home_thread, run_serving_calls
 from psgdsim.models.host import PROCESSES_VARIABLE, HostCall, HostExecutor, StartProcess
-from psgdsim.sim.values.fork_worker import ForkCallError, ForkWorker
+from psgdsim.sim.values.fork_worker import ForkCallError, ForkWorker, call_seconds
 
 T = TypeVar("T")
 
 WARM_UP_SECONDS: Final = 0.2
-"""The total time of calls in this process before forking [s]; a shorter run would not repay the forks."""
+"""A function's calls go to forks while they exceed the time of handing them over by this much in total [s]."""
+
+HAND_OVER_OPERATIONS: Final = 70_000
+"""A call in a fork costs threads, pipes and guards about as much as this many of Python's additions."""
 
 MEMORY_SHARE: Final = 0.5
 """The forks may take this share of the memory that this process does not use."""
@@ -54,6 +57,14 @@ def num_processes(host: HostExecutor | None) -> int:
     if host is None or not (host.can_fork or host.start_process) or jax.default_backend() != "cpu":
         return 1
     return requested_processes() or max(1, core_budget() // host.num_threads)
+
+
+@cache
+def _hand_over_seconds() -> float:
+    """Return what a call in a fork costs beyond the call itself, at the speed of this machine [s]."""
+    start = time.thread_time()
+    sum(range(HAND_OVER_OPERATIONS))
+    return time.thread_time() - start
 
 
 def has_thread_local_config() -> bool:
@@ -87,13 +98,11 @@ class ForkPool:
     With `start_process`, new processes take the place of forks.
     """
 
-    def __init__(
-        self, compute: Callable[[HostCall], None], max_forks: int, start_process: StartProcess | None = None
-    ) -> None:
+    def __init__(self, compute: Callable[..., None], max_forks: int, start_process: StartProcess | None = None) -> None:
         self._compute = compute
         self._start_process = start_process
         self._max_forks = max_forks
-        self._seconds = 0.0  # of the calls in this process
+        self._excess: dict[str, float] = {}  # by function: the time of its recent calls beyond handing them over
         self._longest_call = 0.0
         self._forks: list[ForkWorker] = []
         self._idle: list[ForkWorker] = []
@@ -109,14 +118,28 @@ class ForkPool:
 
     def run(self, calls: Sequence[HostCall]) -> None:
         """Run calls in parallel; any thread may call this method."""
-        if len(calls) == 1 or self._max_forks == 1:
-            for call in calls:
-                self._run_call(call)
+        while len(calls) > 1 and (num := self._num_together(calls)):
+            with self._local_lock:
+                self._run_locally(*calls[:num])
+            calls = calls[num:]
+        if len(calls) == 1:
+            self._run_call(calls[0])
             return
         futures = [self._threads.submit(self._run_call, call) for call in calls]
         wait(futures)  # also after an error, because the buffers are the caller's
         for future in futures:
             future.result()
+
+    def is_short(self, function: str) -> bool:
+        """Return whether a function has been called, and is better computed in this process."""
+        return function in self._excess and self._runs_locally(function)
+
+    def _num_together(self, calls: Sequence[HostCall]) -> int:
+        """Return how many of the first calls this process makes at once; calls that may be long go one by one."""
+        function = calls[0].function
+        if not self._runs_locally(function):
+            return 0
+        return len(calls) if self._max_forks == 1 or self._excess.get(function) == 0 else 1
 
     def begin(self, call: HostCall) -> None:
         """Start a worker's call in the background, replacing any call that the worker has abandoned."""
@@ -131,10 +154,11 @@ class ForkPool:
         return self._run_call(call) if future is None else future.result()
 
     def _run_call(self, call: HostCall) -> HostCall:
-        if self._runs_locally:
+        if self._runs_locally(call.function):
             with self._local_lock:
-                if self._runs_locally:  # another thread may have ended the warm-up while this one waited
-                    return self._run_locally(call)
+                if self._runs_locally(call.function):  # another thread may have ended the warm-up while this one waited
+                    self._run_locally(call)
+                    return call
         try:
             self._run_in_fork(call)
         except ForkCallError as failure:
@@ -144,23 +168,25 @@ class ForkPool:
                     self._warn_of_fallback(failure)
         return call
 
-    @property
-    def _runs_locally(self) -> bool:
-        return self._max_forks == 1 or self._failure is not None or self._seconds < WARM_UP_SECONDS
+    def _runs_locally(self, function: str) -> bool:
+        return self._max_forks == 1 or self._failure is not None or self._excess.get(function, 0) < WARM_UP_SECONDS
 
-    def _run_locally(self, call: HostCall) -> HostCall:
+    def _run_locally(self, *calls: HostCall) -> None:
         start = time.perf_counter()
-        call_in_home_thread(partial(self._compute, call))
-        seconds = time.perf_counter() - start
-        self._seconds += seconds
-        self._longest_call = max(self._longest_call, seconds)
-        return call
+        seconds = call_in_home_thread(partial(call_seconds, self._compute, *calls))
+        self._longest_call = max(self._longest_call, (time.perf_counter() - start) / len(calls))
+        self._add_time(calls[0].function, seconds - len(calls) * _hand_over_seconds())
+
+    def _add_time(self, function: str, excess: float) -> None:
+        """Keep the sum within bounds, so that neither many short calls nor one pause decide for long."""
+        self._excess[function] = min(max(0.0, self._excess.get(function, 0.0) + excess), 2 * WARM_UP_SECONDS)
 
     def _run_in_fork(self, call: HostCall) -> None:
         fork = self._acquire_fork(call.function)
         start = time.perf_counter()
         try:
-            nbytes = fork.run_call(call, max(HANG_TIMEOUT, TIMEOUT_FACTOR * self._longest_call))
+            seconds, nbytes = fork.run_call(call, max(HANG_TIMEOUT, TIMEOUT_FACTOR * self._longest_call))
+            self._add_time(call.function, seconds - _hand_over_seconds())
             self._peak_nbytes[call.function] = max(nbytes, self._peak_nbytes.get(call.function, 0))
             self._longest_call = max(self._longest_call, time.perf_counter() - start)
         except ForkCallError as failure:

@@ -10,6 +10,7 @@ import mmap
 import os
 import signal
 import sys
+import time
 import warnings
 from collections.abc import Callable, Sequence
 from multiprocessing import Pipe
@@ -32,6 +33,9 @@ ALIGNMENT: Final = 64
 
 POLL_SECONDS: Final = 0.5
 """The interval at which a fork that has not answered is checked for progress [s]."""
+
+WAITING_SHARE: Final = 0.25
+"""Waiting for a file is worth a fork, but waiting for a core of a busy machine is not, and the two look alike."""
 
 
 class ForkCallError(PsgdsimError):
@@ -79,8 +83,8 @@ class ForkWorker:
             return int(self._process.wait())
         return os.waitstatus_to_exitcode(os.waitpid(self._pid, 0)[1])
 
-    def run_call(self, call: HostCall, timeout: float) -> int:
-        """Make a call, and return the most memory that the fork has added so far [byte].
+    def run_call(self, call: HostCall, timeout: float) -> tuple[float, int]:
+        """Make a call; return its `call_seconds`, and the most memory that the fork has added so far [byte].
 
         Raises:
             ForkCallError: the call has raised an error, or the fork has used no CPU time for `timeout` seconds.
@@ -93,7 +97,7 @@ class ForkWorker:
         try:
             self._pipe.send_bytes(msgspec.msgpack.encode([request, [*call.outputs.keys() - fixed.keys()]]))
             self._wait(timeout)
-            error, sized, nbytes = msgspec.msgpack.decode(self._pipe.recv_bytes())
+            error, sized, seconds, nbytes = msgspec.msgpack.decode(self._pipe.recv_bytes())
         except (EOFError, OSError):
             raise PsgdsimError(self._describe_death()) from None
         if error is not None:
@@ -103,7 +107,7 @@ class ForkWorker:
         if sized is not None:
             dynamic = self._dynamic_outputs.map_call(sized).outputs
             call.outputs.update({name: array.copy() for name, array in dynamic.items()})
-        return int(nbytes)
+        return seconds, nbytes
 
     def _wait(self, timeout: float) -> None:
         used, waited = None, 0.0
@@ -197,6 +201,13 @@ def _aligned_size(nbytes: int) -> int:
     return nbytes + padding
 
 
+def call_seconds(compute: Callable[..., None], *calls: HostCall) -> float:
+    """Make calls; return their CPU time, or a share of the time that has passed if they mostly wait [s]."""
+    start, cpu_start = time.perf_counter(), time.thread_time()
+    compute(*calls)
+    return max(time.thread_time() - cpu_start, WAITING_SHARE * (time.perf_counter() - start))
+
+
 def serve(compute: Callable[[HostCall], None], files: Sequence[int]) -> NoReturn:
     """Make calls until the pipe is closed; the files are the pipe and the two shared memories."""
     pipe = Connection(files[0])
@@ -211,14 +222,14 @@ def serve(compute: Callable[[HostCall], None], files: Sequence[int]) -> NoReturn
             request, unsized = msgspec.msgpack.decode(pipe.recv_bytes())
             call = shared.map_call(request)
             call = call._replace(outputs=call.outputs | dict.fromkeys(unsized))
-            error = answer = None
+            error = answer = seconds = None
             try:
-                compute(call)
+                seconds = call_seconds(compute, call)
                 answer = _share_outputs({name: call.outputs[name] for name in unsized}, sized) if unsized else None
             except Exception as failure:
                 error = format_error(failure)
             _flush_stdio()
-            pipe.send_bytes(msgspec.msgpack.encode([error, answer, memory.peak_nbytes() - start]))
+            pipe.send_bytes(msgspec.msgpack.encode([error, answer, seconds, memory.peak_nbytes() - start]))
     except SystemExit as end:
         if isinstance(end.code, int):
             code = end.code
