@@ -34,14 +34,19 @@ class TorchSampleReader(NamedTuple):
         redraw: `(ids, key) -> (inputs, targets)`, the jittable form of `read`; None if samples are not arrays.
         keeps_axes: whether images keep the user's axis order, which may or may not have channels last.
         tensor_dtype: with `redraw`, the type of the user's own inputs, such as `torch.float64`; None if no tensors.
-        is_plain: whether the samples are rows of tensors in memory, so that reading runs none of the user's code.
+        checksum: returns a checksum of all samples, if these are rows of tensors in memory.
     """
 
     read: Callable[[Any], Any]
     redraw: Callable[[Any, Any], Any] | None = None
     keeps_axes: bool = False
     tensor_dtype: Any = None
-    is_plain: bool = False
+    checksum: Callable[[], int] | None = None
+
+    @property
+    def is_plain(self) -> bool:
+        """Whether the samples are in memory, so that reading runs none of the user's code."""
+        return self.checksum is not None
 
 
 class SgdSettings(NamedTuple):

@@ -30,7 +30,9 @@ from psgdsim.base.user_code.content_hash import content_digest, user_objects
 from psgdsim.base.user_code.module_constants import module_constants
 from psgdsim.base.user_code.outside_inputs import OpenedFiles, environment_digests, file_digests
 from psgdsim.base.user_code.reach import ReachableState
+from psgdsim.base.user_code.repeatable import reusing_loads
 from psgdsim.core.trace import Outcome
+from psgdsim.data.base import Dataset
 from psgdsim.runs.results.identity import FILE as IDENTITY_FILE
 from psgdsim.runs.results.identity import read_identity
 from psgdsim.scenario import Scenario
@@ -63,6 +65,7 @@ class CodeProbe(NamedTuple):
         data: a hash of the samples that are in memory.
         error: why there are no results, if so.
         run_files: a hash of each file that the user's code has read in the whole run, and has not written.
+        tensors: a checksum of the samples that are rows of PyTorch's tensors, if there are such.
     """
 
     scenario: str
@@ -72,6 +75,7 @@ class CodeProbe(NamedTuple):
     data: str = ""
     error: str | None = None
     run_files: Mapping[str, str] = {}
+    tensors: int | None = None
 
     @classmethod
     def from_document(cls, document: Mapping[str, Any] | None) -> CodeProbe | None:
@@ -93,7 +97,8 @@ class CodeProbe(NamedTuple):
         if self.error or other.error:
             return None if self.error and other.error else f"whether it fails ({self.error or other.error})"
         is_same_machine = bool(self.machine) and self.machine == other.machine
-        if is_same_machine and self.data != other.data:
+        has_other_tensors = self.tensors != other.tensors and None not in (self.tensors, other.tensors)
+        if is_same_machine and (self.data != other.data or has_other_tensors):
             return "the data"
         tolerance = SAME_MACHINE_TOLERANCE if is_same_machine else TOLERANCE
         names = {**self.results, **other.results}
@@ -147,13 +152,19 @@ def _user_code(resolved: Scenario) -> list[Any]:
     return user_objects([objects, [part.factory for part in user_parts_of(resolved)]])
 
 
-def run_probe(text: str, like: Scenario) -> CodeProbe:
-    """Compute the probe of a `probed_scenario` here, silently; `like` is of its group, and has the objects."""
+def run_probe(text: str, like: Scenario, loaded: Sequence[Dataset] = ()) -> CodeProbe:
+    """Compute the probe of a `probed_scenario` here, silently.
+
+    Args:
+        text: the scenario.
+        like: one of its group, which has the objects.
+        loaded: what the user's loader has just returned in the run of `like`, which need not be loaded again.
+    """
     probe, variables = CodeProbe(text, user_constants(like)), ReachableState(tuple(_user_code(like)))
     files = OpenedFiles()
     try:
         with contextlib.redirect_stdout(io.StringIO()), files.recording():
-            computed = context_with_digests().run(_with_results, probe, like)
+            computed = context_with_digests().run(_with_results, probe, like, loaded)
     except Exception as error:  # the run itself reports it
         return probe._replace(error=first_line(format_error(error)))
     finally:
@@ -175,30 +186,42 @@ def store_probe(folder: Path, probe: CodeProbe, run_files: Mapping[str, str]) ->
             replace(identity, probe=probe._replace(run_files=run_files)._asdict()).write(folder)
 
 
-def _with_results(probe: CodeProbe, like: Scenario) -> CodeProbe:
+def _with_results(probe: CodeProbe, like: Scenario, loaded: Sequence[Dataset]) -> CodeProbe:
     from psgdsim.sim.run import run_sim
 
-    experiment = build(scenario.read(SourceWithObjects(json.loads(probe.scenario), scenario_objects(like))))
+    with reusing_loads(loaded if all(map(_is_in_memory, loaded)) else ()):
+        experiment = build(scenario.read(SourceWithObjects(json.loads(probe.scenario), scenario_objects(like))))
     with experiment.seeded_programs():
         outcome = run_sim(experiment)
     if outcome.error is not None:
         raise outcome.error
     data = experiment.task.dataset
-    splits = data.train_inputs, data.train_targets, data.test_inputs, data.test_targets
-    digest = content_digest([rows if isinstance(rows, np.ndarray) else len(rows) for rows in splits])
+    digest = content_digest([rows if isinstance(rows, np.ndarray) else len(rows) for rows in _splits(data)])
+    tensors = data.reader.checksum() if data.reader and data.reader.checksum else None
     results = {name: [*map(_finite_or_none, values)] for name, values in _results(experiment, outcome)}
     is_on_cpu = all(device.startswith("cpu") for device in outcome.devices)
-    return probe._replace(machine=_machine() if is_on_cpu else "", results=results, data=digest)
+    return probe._replace(machine=_machine() if is_on_cpu else "", results=results, data=digest, tensors=tensors)
+
+
+def _is_in_memory(data: Dataset) -> bool:
+    """Whether the probe hashes all samples, and reading them runs no code whose state a run could have changed."""
+    if data.reader is not None:
+        return data.reader.is_plain
+    return all(isinstance(rows, np.ndarray) for rows in _splits(data))
+
+
+def _splits(data: Dataset) -> tuple[Any, ...]:
+    return data.train_inputs, data.train_targets, data.test_inputs, data.test_targets
 
 
 def _results(experiment: Experiment, outcome: Outcome) -> Iterator[tuple[str, Any]]:
     if outcome.models:
         pairs = zip(jax.tree.leaves(outcome.models[0]), jax.tree.leaves(experiment.initial_models()[0]), strict=True)
-        sums = [(_sums(after), _sums(before)) for after, before in pairs]
+        sums = [_sums(after, before) for after, before in pairs]
         yield "the initial model", sum(before for _, before in sums)
         yield "the first updates", sum(after - before for after, before in sums)
     if local := [leaf for _, leaf in trees.named_leaves(outcome.personal) if leaf.dtype != np.uint8]:
-        yield "the personal models", sum(map(_sums, local))
+        yield "the personal models", sum(_sums(leaf)[0] for leaf in local)
     for name, value in (outcome.evals[-1] if outcome.evals else {}).items():
         if isinstance(value, float) and name != "time":
             yield name, [value]
@@ -206,11 +229,16 @@ def _results(experiment: Experiment, outcome: Outcome) -> Iterator[tuple[str, An
     yield "the bytes", [sum(report.sent_nbytes for report in outcome.reports)]
 
 
-def _sums(array: Any) -> Any:
-    """Return `NUM_SUMS` sums over an array, with irregular weights: the plain sum of many gradients is 0."""
-    values = np.asarray(array).reshape(-1)
-    parts = (values[first::NUM_SUMS].astype(np.float64) for first in range(NUM_SUMS))
-    return np.array([(part * np.cos(np.arange(len(part)) ** 1.5 + i)).sum() for i, part in enumerate(parts)])
+def _sums(*arrays: Any) -> Any:
+    """Return `NUM_SUMS` sums for each of arrays of one size, with irregular weights: many gradients add up to 0."""
+    vectors = [np.asarray(array).reshape(-1) for array in arrays]
+    angles = np.arange(len(vectors[0][::NUM_SUMS])) ** 1.5
+    sums = np.empty((len(arrays), NUM_SUMS))
+    for first in range(NUM_SUMS):
+        parts = [vector[first::NUM_SUMS].astype(np.float64) for vector in vectors]
+        weights = np.cos(angles[: len(parts[0])] + first)
+        sums[:, first] = [(part * weights).sum() for part in parts]
+    return sums
 
 
 def _finite_or_none(value: float) -> float | None:

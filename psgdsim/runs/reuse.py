@@ -11,6 +11,7 @@ from psgdsim._version import LAST_CORRECTION
 from psgdsim.base.errors import PsgdsimError, explain_os_error, format_list
 from psgdsim.base.output.log import logger
 from psgdsim.base.user_code.outside_inputs import OpenedFiles, file_digests
+from psgdsim.base.user_code.repeatable import keeping_loads
 from psgdsim.core import run_checkpoints
 from psgdsim.data import in_memory
 from psgdsim.runs import fork_guard
@@ -142,11 +143,12 @@ def run_with_probe(resolved: Scenario, simulate: Callable[[], StoredRun]) -> Sto
         return simulate()
     files = OpenedFiles()
     started = time.time()
-    with files.recording():
+    loaded: list[Any] = []
+    with files.recording(), keeping_loads(loaded):
         run = simulate()
     if run.error is None:
         run_files = file_digests(files.paths, unchanged_since=started)
-        store_probe(run.folder, run_probe(probed_scenario(resolved), resolved), run_files)
+        store_probe(run.folder, run_probe(probed_scenario(resolved), resolved, loaded), run_files)
     return run
 
 

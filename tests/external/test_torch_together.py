@@ -217,3 +217,24 @@ def test_rows_of_tensors_are_read_as_their_samples_are(loss, task_of):
     assert (whole.dataset.reader.is_plain, single.dataset.reader.is_plain) == (True, False)
     for found, expected in zip(whole.samples(ids), single.samples(ids), strict=True):
         np.testing.assert_array_equal(np.asarray(found), np.asarray(expected), strict=True)
+
+
+def test_a_probe_takes_the_runs_samples_and_still_notices_a_change_of_any(bare, tmp_path, monkeypatch):
+    loads = tmp_path / "loads"
+    loads.mkdir()
+
+    def load():
+        (loads / str(len([*loads.iterdir()]))).touch()
+        unused = torch.zeros(len(INPUTS))
+        unused[-1] = float(os.environ["LAST VALUE".replace(" ", "_")])  # no hash of the code finds this variable
+        return TensorDataset(*ROWS.tensors, unused)
+
+    def run(value):
+        monkeypatch.setenv("LAST_VALUE", value)
+        objects = {"model": models.from_torch(Net, loss=entropy), "data": data.from_torch(load)}
+        psgdsim.run(bare | {"max_steps": 1, "trace": "off"}, **objects, out=tmp_path / "run", quiet=True)
+        return len([*loads.iterdir()])
+
+    assert (run("1"), run("1")) == (1, 2)
+    with pytest.raises(PsgdsimError, match=r"what your code computes \(the data\)"):
+        run("2")

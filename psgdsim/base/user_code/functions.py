@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dis
+import functools
 import importlib.util
 from collections.abc import Iterator
 from contextlib import suppress
@@ -40,10 +41,16 @@ def closure_values(function: FunctionType) -> dict[str, Any]:
     return values
 
 
+@functools.lru_cache(maxsize=1024)
+def instructions(code: CodeType) -> tuple[dis.Instruction, ...]:
+    """Return the bytecode of one code object, which each hash and each probe of the user's code reads many times."""
+    return tuple(dis.get_instructions(code))
+
+
 def bytecode_operands(code: CodeType, *operations: str) -> list[str]:
     """Return the names that the bytecode `operations` use in a function and its nested functions."""
-    instructions = (instruction for inner in nested_code(code) for instruction in dis.get_instructions(inner))
-    return list(dict.fromkeys(instruction.argval for instruction in instructions if instruction.opname in operations))
+    steps = (step for inner in nested_code(code) for step in instructions(inner))
+    return list(dict.fromkeys(step.argval for step in steps if step.opname in operations))
 
 
 def reached_user_modules(function: FunctionType) -> list[ModuleType]:
@@ -64,7 +71,7 @@ def _imported_user_modules(function: FunctionType) -> Iterator[ModuleType]:
     """Carry out a function's imports of the user's modules, so that calling it does not change its hash."""
     home = function.__globals__
     for code in nested_code(function.__code__):
-        steps = [step for step in dis.get_instructions(code) if step.opname != "EXTENDED_ARG"]
+        steps = [step for step in instructions(code) if step.opname != "EXTENDED_ARG"]
         for level, members, step in zip(steps, steps[1:], steps[2:], strict=False):
             if step.opname != "IMPORT_NAME":
                 continue

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import dis
 import inspect
 import sys
 from collections.abc import Iterable, Iterator
@@ -13,6 +12,7 @@ from psgdsim.base.user_code.content_hash import class_attributes, content_digest
 from psgdsim.base.user_code.functions import (
     bytecode_operands,
     code_names,
+    instructions,
     nested_code,
     reached_user_modules,
 )
@@ -62,7 +62,7 @@ def _assigned_variables(function: FunctionType) -> Iterator[str]:
     yield from (f"torch.get_{name[4:]}()" for name in code_names(function.__code__) if name.startswith("set_"))
     by_last_name = {module.__name__.rpartition(".")[2]: module for module in reached_user_modules(function)}
     for code in nested_code(function.__code__):
-        steps = list(dis.get_instructions(code))
+        steps = instructions(code)
         for load, second, third in zip(steps, steps[1:], steps[2:], strict=False):
             if load.opname not in ("LOAD_GLOBAL", "LOAD_FAST", "LOAD_ATTR"):
                 continue

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import contextlib
 import copy
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
+from contextvars import ContextVar
 from typing import Any, Final
 
 from psgdsim.base.lazy import np
@@ -17,6 +18,9 @@ from psgdsim.base.user_code.sources import is_built_in
 _HARM: Final = "so the result would depend on earlier calls and on the mode"
 _STATE_ADVICE: Final = "compute the result from the arguments alone"
 _DRAW_ADVICE: Final = "draw from the global generators, as in np.random.rand(), which follow the scenario's seed"
+
+_KEPT_LOADS: Final = ContextVar[list[Any] | None]("kept_loads", default=None)
+_GIVEN_LOADS: Final = ContextVar[list[Any] | None]("given_loads", default=None)
 
 
 @contextlib.contextmanager
@@ -38,11 +42,34 @@ def stateless_rule(subject: str) -> PurityRule:
 
 def call_loader(subject: str, root: object, load: Callable[[], Any]) -> Any:
     """Return the result of a slow call; check its purity only if it has changed a number that `root` refers to."""
+    if given := _GIVEN_LOADS.get():
+        return given.pop(0)
     before = ReachableState(root)
     result = load()
     if any(type(variable.value) in (int, float) for variable in before.changed_variables()):
         stateless_rule(subject).check(root, load)
+    if (kept := _KEPT_LOADS.get()) is not None:
+        kept.append(result)
     return result
+
+
+def keeping_loads(results: list[Any]) -> contextlib.AbstractContextManager[None]:
+    """Within a block, append each result of `call_loader` to a list."""
+    return _setting(_KEPT_LOADS, results)
+
+
+def reusing_loads(results: Sequence[Any]) -> contextlib.AbstractContextManager[None]:
+    """Within a block, answer the first calls of `call_loader` with these results."""
+    return _setting(_GIVEN_LOADS, list(results))
+
+
+@contextlib.contextmanager
+def _setting(variable: ContextVar[list[Any] | None], value: list[Any]) -> Iterator[None]:
+    token = variable.set(value)
+    try:
+        yield
+    finally:
+        variable.reset(token)
 
 
 class RepeatableFunction:

@@ -79,9 +79,8 @@ def from_torch(
         indices = samples.train.indices, samples.test.indices
         has_labels = needs_labels and samples.train.owners is None
         labels = samples.labels(targets) if has_labels else [np.zeros_like(ids) for ids in indices]
-        reader = TorchSampleReader(
-            _make_batch_reader(samples, collate_fn), is_plain=not collate_fn and samples.is_plain
-        )
+        checksum = None if collate_fn else samples.checksum
+        reader = TorchSampleReader(_make_batch_reader(samples, collate_fn), checksum=checksum)
         return finished(Dataset(indices[0], labels[0], indices[1], labels[1], num_outputs or 0, reader=reader), samples)
 
     def load(seed: int, *, demand: DataDemand | None = None) -> Dataset:

@@ -51,7 +51,7 @@ def as_lazy_dataset(samples: TorchSamples, num_outputs: int | None, demand: Data
         _make_jittable_draw(weakref.proxy(pairs)),
         keeps_axes=has_images and not pairs.is_tensor,
         tensor_dtype=pairs.tensor_dtype,
-        is_plain=samples.is_plain,
+        checksum=samples.checksum,
     )
     data = Dataset(
         inputs[0], targets[0], inputs[1], targets[1], pairs.num_outputs, has_images=has_images, reader=reader

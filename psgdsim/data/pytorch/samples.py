@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import bisect
 import itertools
+import zlib
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import cached_property
 from typing import Any, Final, NamedTuple
 
 from psgdsim.base import rng
+from psgdsim.base.arrays.tensors import to_numpy
 from psgdsim.base.errors import DatasetError, error_location, format_value
 from psgdsim.base.lazy import LazyModule, np
 from psgdsim.base.randomness.global_rng import seed_all, seeded
@@ -58,6 +60,14 @@ class _TensorRows(NamedTuple):
     datasets: list[Any]
     owners: np.ndarray
     rows: np.ndarray
+
+    def checksum(self) -> int:
+        """Return a checksum of the rows' order, and of the contents of each tensor."""
+        tensors = {id(tensor): tensor for dataset in self.datasets for tensor in dataset.tensors}
+        crc = zlib.crc32(self.rows.data)
+        for tensor in tensors.values():
+            crc = zlib.crc32(to_numpy(tensor).reshape(-1).view(np.uint8), crc)
+        return crc
 
 
 class TorchSamples:
@@ -134,9 +144,9 @@ class TorchSamples:
         return samples
 
     @property
-    def is_plain(self) -> bool:
-        """Whether all samples are rows of `TensorDataset`s with the same columns, which `read_tensor_batch` reads."""
-        return self._tensor_rows is not None
+    def checksum(self) -> Callable[[], int] | None:
+        """As in `TorchSampleReader`; None unless the samples are rows of `TensorDataset`s with the same columns."""
+        return None if self._tensor_rows is None else self._tensor_rows.checksum
 
     @cached_property
     def _tensor_rows(self) -> _TensorRows | None:
@@ -152,7 +162,7 @@ class TorchSamples:
         return _TensorRows(datasets, owners, np.concatenate(rows)) if len(forms) == 1 else None
 
     def read_tensor_batch(self, ids: np.ndarray) -> list[Any] | None:
-        """Return the batch of `default_collate` in one step; None unless the samples are plain, or without any."""
+        """Return the batch of `default_collate` in one step; None without a `checksum`, or without samples."""
         if self._tensor_rows is None or not len(ids):
             return None
         owners = self._tensor_rows.owners[ids]
