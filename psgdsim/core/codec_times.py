@@ -9,7 +9,7 @@ from typing import Any, Final
 from weakref import WeakKeyDictionary
 
 from psgdsim.base.arrays.per_rank import Each, EngineNotApplicable, PerRank
-from psgdsim.base.arrays.trees import array_nbytes, shape_struct, tree_nbytes
+from psgdsim.base.arrays.trees import shape_struct, tree_nbytes
 from psgdsim.base.lazy import jax
 from psgdsim.base.xla.passes import MemoryPass, count_passes
 from psgdsim.core.compute_times.devices import Accelerator
@@ -73,30 +73,38 @@ def codec_seconds(kernel: Kernel, arguments: tuple[Any, ...], device: Accelerato
 
     Only the shapes and dtypes of arrays matter. A kernel that jax cannot trace takes one pass over the arguments.
     """
+    for is_static in (False, True):  # plain numbers, such as the step, matter only if they set shapes
+        if (seconds := traced_seconds(kernel, arguments, device, is_static=is_static)) is not None:
+            return seconds
     if isinstance(kernel.function, RepeatedFunction):
         num, single = kernel.function.single_calls(*arguments)
         return num * codec_seconds(kernel.function.kernel, single, device)
-    first = kernel.function.first if isinstance(kernel.function, TimedFunction) else 0
-    leaves, tree = jax.tree.flatten(arguments[first:])
-    if isinstance(kernel.function, TimedFunction) and not kernel.function.is_traceable:
-        return _one_pass_seconds([_single_rank_leaf(leaf, is_static=True) for leaf in leaves], device)
+    examples, _ = _examples(kernel, arguments, is_static=True)
+    return float(tree_nbytes(examples) / device.memory_bandwidth)
+
+
+def traced_seconds(kernel: Kernel, arguments: tuple[Any, ...], device: Accelerator, *, is_static: bool) -> float | None:
+    """Return `codec_seconds` by a trace that knows the plain numbers if `is_static`; None if the trace fails."""
+    if isinstance(kernel.function, RepeatedFunction):
+        num, single = kernel.function.single_calls(*arguments)
+        seconds = traced_seconds(kernel.function.kernel, single, device, is_static=is_static)
+        return None if seconds is None else num * seconds
     cache = _TIME_CACHE.setdefault(kernel, {})
     if len(cache) > MAX_CACHED_SHAPES:
         cache.clear()
-    for is_static in (False, True):  # plain numbers, such as the step, are part of the key only if they set shapes
-        examples = [_single_rank_leaf(leaf, is_static=is_static) for leaf in leaves]
-        key = device, is_static, tree, *(_leaf_cache_key(leaf, is_static) for leaf in examples)
-        if key not in cache:
-            counts = _trace_passes(kernel, tree, examples, is_static=is_static)
-            cache[key] = None if counts is None else DeviceSpeeds.of_any_type(device).passes_time(counts, device.rate)
-        if (seconds := cache[key]) is not None:
-            return seconds
-    return _one_pass_seconds(examples, device)
+    examples, tree = _examples(kernel, arguments, is_static=is_static)
+    key = device, is_static, tree, *(_leaf_cache_key(leaf, is_static) for leaf in examples)
+    if key not in cache:
+        counts = _trace_passes(kernel, tree, examples, is_static=is_static)
+        cache[key] = None if counts is None else DeviceSpeeds.of_any_type(device).passes_time(counts, device.rate)
+    return cache[key]
 
 
-def _one_pass_seconds(leaves: Sequence[Any], device: Accelerator) -> float:
-    nbytes = sum(array_nbytes(leaf) for leaf in leaves if hasattr(leaf, "dtype"))
-    return float(nbytes / device.memory_bandwidth)
+def _examples(kernel: Kernel, arguments: tuple[Any, ...], *, is_static: bool) -> tuple[list[Any], Any]:
+    """Return one rank's leaves of the arguments that are timed, and their structure."""
+    first = kernel.function.first if isinstance(kernel.function, TimedFunction) else 0
+    leaves, tree = jax.tree.flatten(arguments[first:])
+    return [_single_rank_leaf(leaf, is_static=is_static) for leaf in leaves], tree
 
 
 def _single_rank_leaf(leaf: Any, *, is_static: bool) -> Any:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from operator import attrgetter
 from typing import Any, Final, Literal, NamedTuple
 
 from psgdsim.base.errors import ProgramError
@@ -61,14 +62,14 @@ def _activity_column(index: int) -> StepColumn:
 
 
 COLUMNS: Final = (
-    StepColumn("rank", lambda step: step.rank, "refused", is_leading=True),
-    StepColumn("step", lambda step: step.step, "refused", is_leading=True),
-    StepColumn("time", lambda step: step.time, "refused", is_leading=True),
+    StepColumn("rank", attrgetter("rank"), "refused", is_leading=True),
+    StepColumn("step", attrgetter("step"), "refused", is_leading=True),
+    StepColumn("time", attrgetter("time"), "refused", is_leading=True),
     StepColumn("loss", None, "taken", is_leading=True, is_metric=True),
-    StepColumn("bytes", lambda step: step.nbytes, "refused", is_leading=True),
-    StepColumn("staleness", lambda step: step.staleness, "taken", is_leading=True, is_metric=True),
+    StepColumn("bytes", attrgetter("nbytes"), "refused", is_leading=True),
+    StepColumn("staleness", attrgetter("staleness"), "taken", is_leading=True, is_metric=True),
     *map(_activity_column, range(len(ACTIVITIES))),
-    StepColumn("samples", lambda step: step.samples),
+    StepColumn("samples", attrgetter("samples")),
     StepColumn("incarnation"),
     StepColumn("partner", None, "taken"),
     StepColumn("time_s"),  # data frames and trackers give this name to `time`
@@ -78,6 +79,7 @@ STEP_COLUMNS: Final = tuple(column.name for column in COLUMNS if column.is_leadi
 RESERVED_COLUMNS: Final = frozenset(column.name for column in COLUMNS if column.if_recorded == "refused")
 PREFIXED_COLUMNS: Final = frozenset(column.name for column in COLUMNS if column.if_recorded == "moved")
 NON_METRIC_COLUMNS: Final = frozenset(column.name for column in COLUMNS if not column.is_metric)
+_PLAIN_NUMBERS: Final = (int, float)
 _COMPUTED_COLUMNS: Final = tuple((column.name, column.value) for column in COLUMNS if column.value is not None)
 
 
@@ -92,11 +94,13 @@ def recorded_columns(rank: int, values: Mapping[str, Any]) -> dict[str, Any]:
     Raises:
         ProgramError: a name is reserved, or a value is not a number.
     """
+    columns = {}
     for name, value in values.items():
         if name in RESERVED_COLUMNS:
             raise ProgramError(f"rank {rank} records {name!r}, which is filled in for every step; rename it")
-        is_plain = isinstance(value, bool | int | float)
+        is_plain = isinstance(value, _PLAIN_NUMBERS)
         if not (is_plain or (hasattr(value, "dtype") and name != "staleness")):
             expected = "a plain number" if name == "staleness" else "a number or a value"
             raise ProgramError(f"rank {rank} records {name}={value!r}; expected {expected}")
-    return {RECORDED_PREFIX + name if name in PREFIXED_COLUMNS else name: value for name, value in values.items()}
+        columns[RECORDED_PREFIX + name if name in PREFIXED_COLUMNS else name] = value
+    return columns

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections import OrderedDict, deque
-from collections.abc import Callable, Iterable, Mapping
+from collections import OrderedDict, defaultdict, deque
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -38,8 +38,8 @@ class Mailbox:
     """
 
     def __init__(self) -> None:
-        self._queued: dict[str, OrderedDict[int, Message]] = {}  # by tag, then by arrival number
-        self._arrival_numbers: dict[tuple[int, str], deque[int]] = {}  # by sender and tag
+        self._queued: dict[str, OrderedDict[int, Message]] = defaultdict(OrderedDict)  # by tag, then by arrival number
+        self._arrival_numbers: dict[tuple[int, str], deque[int]] = defaultdict(deque)  # by sender and tag
         self._waiters: list[PendingReceive] = []
         self._delivered: dict[PendingReceive, tuple[int, Message]] = {}
         self._losses: deque[tuple[int, PeerLoss]] = deque()
@@ -61,9 +61,9 @@ class Mailbox:
     def put(self, message: Message) -> None:
         """Deliver a message: wake the oldest matching receive, or queue the message."""
         self._arrivals += 1
-        if not self._wake_receiver(self._arrivals, message):
-            self._queued.setdefault(message.tag, OrderedDict())[self._arrivals] = message
-            self._arrival_numbers.setdefault((message.src, message.tag), deque()).append(self._arrivals)
+        if not (self._waiters and self._wake_receiver(self._arrivals, message)):
+            self._queued[message.tag][self._arrivals] = message
+            self._arrival_numbers[message.src, message.tag].append(self._arrivals)
 
     def put_back(self, message: Message) -> None:
         """Requeue a message that woke a receive but was never consumed; call this before `cancel` for that receive.
@@ -91,7 +91,9 @@ class Mailbox:
 
     def take(self, src: int | None, tag: str) -> Message | None:
         """Remove and return the oldest matching queued message, or None."""
-        queued: Mapping[int, Message] = self._queued.get(tag, {})
+        queued = self._queued.get(tag)
+        if queued is None:
+            return None
         numbers: Iterable[int] = queued if src is ANY else self._arrival_numbers.get((src, tag), ())
         number = next(iter(numbers), None)
         return None if number is None else self._remove(number, queued[number])
@@ -120,8 +122,7 @@ class Mailbox:
 
     def cancel(self, waiter: PendingReceive) -> None:
         """Remove a pending or woken receive that has ended and must not consume a later message."""
-        self._delivered.pop(waiter, None)
-        if waiter in self._waiters:
+        if self._delivered.pop(waiter, None) is None and waiter in self._waiters:
             self._waiters.remove(waiter)
 
     # --- losses -----------------------------------------------------------------------------------------------

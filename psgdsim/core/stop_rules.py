@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from functools import lru_cache
 from itertools import groupby, islice, pairwise
 from operator import itemgetter
 from typing import Any, Final, Literal, NamedTuple
@@ -294,12 +295,13 @@ class EvaluationTimer:
         self._due_steps: set[int] = set()
         self._changed_at = start
         self._slow_round = 0.0
+        self._is_evaluation = lru_cache(maxsize=64)(schedule.is_evaluation)  # each rank asks for each step
 
     def is_due(self, step: int, now: float) -> bool:
         """Return whether to evaluate after a step that ends at `now` [s]; the first rank to ask decides for all."""
         schedule = self._schedule
         if step >= schedule.last_step or (schedule.evaluate_seconds is None and schedule.max_time is None):
-            return schedule.is_evaluation(step)
+            return self._is_evaluation(step)
         if step > self._last_decided:
             self._last_decided = step
             may_be_last = self._may_be_last_in_time(step, now)
@@ -308,7 +310,7 @@ class EvaluationTimer:
                 self._due_steps.add(step)
             elif may_be_last:
                 self._due_steps.add(step)
-        return step in self._due_steps or (schedule.evaluate_seconds is None and schedule.is_evaluation(step))
+        return step in self._due_steps or (schedule.evaluate_seconds is None and self._is_evaluation(step))
 
     def _may_be_last_in_time(self, step: int, now: float) -> bool:
         """Whether a step's model may be the last within `max_time`, which ranks runs that have no target."""

@@ -201,8 +201,7 @@ class RankLog:
     def _charge_elapsed(self) -> None:
         """Charge the time since the last change to the activity that takes precedence; idle time is waiting."""
         now = self.clock()
-        seconds = self._seconds
-        seconds[self._current] += now - self._charged_until
+        self._seconds[self._current] += now - self._charged_until
         self._charged_until = now
 
     def enter(self, activity: Activity) -> None:
@@ -216,11 +215,13 @@ class RankLog:
     def leave(self, activity: Activity) -> None:
         """End an activity."""
         index = _ACTIVITY_INDEX[activity]
-        self._active[index] -= 1
-        if index == self._current and not self._active[index]:
+        active = self._active
+        active[index] -= 1
+        if index == self._current and not active[index]:
             self._charge_elapsed()
-            while self._current < _IDLE and not self._active[self._current]:
-                self._current += 1
+            while index < _IDLE and not active[index]:
+                index += 1
+            self._current = index
 
     def leave_several(self, num: int) -> None:
         """End `num` transfers."""
@@ -228,9 +229,14 @@ class RankLog:
             self.leave("transfer")
 
     @property
+    def is_at_rest(self) -> bool:
+        """Whether the present time counts as waiting."""
+        return self._current == _IDLE
+
+    @property
     def is_only_waiting(self) -> bool:
-        """Whether waiting is the only current activity."""
-        return self._current == _IDLE and self._active[_IDLE] > 0
+        """Whether waiting has been entered, and is the only current activity."""
+        return self.is_at_rest and self._active[_IDLE] > 0
 
     @property
     def has_timeline(self) -> bool:
@@ -331,7 +337,7 @@ class RankLog:
     def moment(self) -> RankLogSnapshot:
         """Return a snapshot of the counters."""
         self._charge_elapsed()
-        return RankLogSnapshot(self.clock(), self.sent_nbytes, self._seconds[:], self.samples)
+        return RankLogSnapshot(self._charged_until, self.sent_nbytes, self._seconds[:], self.samples)
 
     def begin_step(self) -> None:
         """Begin the current step now; the time before counts only in the rank's totals."""
@@ -339,7 +345,8 @@ class RankLog:
 
     def close_step(self, step: int, moment: RankLogSnapshot | None = None) -> dict[str, Any]:
         """End the current step, now or at an earlier `moment` within the step, and return the step's row."""
-        self._count_open_samples()  # the shares of a user's kernels need not add up to 1
+        if self._open_samples:  # the shares of a user's kernels need not add up to 1
+            self._count_open_samples()
         end = moment or self.moment()
         seconds = list(map(operator.sub, end.seconds, self._at_step_start))
         samples, self._samples_in_rows = end.samples - self._samples_in_rows, end.samples

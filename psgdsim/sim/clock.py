@@ -8,37 +8,44 @@ from typing import Any
 
 import simpy
 from simpy.core import EmptySchedule
-from simpy.events import NORMAL, URGENT
+from simpy.events import NORMAL, URGENT, EventPriority
 
 from psgdsim.base.units import ROUNDING
 
+# ruff: noqa: SLF001 - SimPy's properties would be a call each
+
 
 class VirtualClock(simpy.Environment):
-    """The clock of a run: SimPy's environment whose time is a plain attribute.
+    """The clock of a run: SimPy's environment, whose time is a plain attribute and whose alarms need no event.
 
-    `event_heap` is the heap of scheduled events; each entry begins with the event's time [s].
+    Each entry of `event_heap` has a time [s], a priority, a serial number, and a function with its argument.
     """
 
     now: float = 0.0
 
     def __init__(self) -> None:
         super().__init__(0.0)
-        self.event_heap: list[tuple[float, Any, int, simpy.Event]] = self._queue
+        self.event_heap: list[tuple[float, int, int, Callable[[Any], None], Any]] = self._queue  # type: ignore[assignment]
+
+    def schedule(self, event: simpy.Event, priority: EventPriority = NORMAL, delay: float = 0) -> None:
+        """Process an event after a delay [s]."""
+        heappush(self.event_heap, (self.now + delay, priority, next(self._eid), _process, event))
+
+    def call_after(self, delay: float, action: Callable[[Any], None], argument: Any, priority: int = NORMAL) -> None:
+        """Call `action(argument)` after a delay [s], in the place of a timeout among the events of that time."""
+        if delay < 0:
+            raise ValueError(f"Negative delay {delay}")
+        heappush(self.event_heap, (self.now + delay, priority, next(self._eid), action, argument))
 
     def step(self) -> None:
         """Process the next event; raise the error of a failed event that was not defused."""
         if not self.event_heap:
             raise EmptySchedule
-        time, _, _, event = heappop(self.event_heap)
-        if time > self.now:  # rounding can put an event just before a time set by `call_first_at`
-            self._now = self.now = time
-        callbacks = event.callbacks
-        event.callbacks = None  # type: ignore[assignment]  # SimPy's mark of a processed event
-        for callback in callbacks:
-            callback(event)
-        if not event.ok and not event.defused:
-            error: Any = event.value
-            raise error
+        time, _, _, action, argument = heappop(self.event_heap)
+        # Rounding can put an event just before a time set by `call_first_at`.
+        if time > self.now:  # noqa: PLR1730 - quicker than a call
+            self.now = time
+        action(argument)
 
     def run_until_idle(self) -> None:
         """Process events until none is left."""
@@ -48,7 +55,7 @@ class VirtualClock(simpy.Environment):
     def restart_at(self, time: float) -> None:
         """Drop all scheduled events, and set the clock to `time` [s], which may be in the past."""
         self.event_heap.clear()
-        self._now = self.now = time
+        self.now = time
 
     def call_at(self, time: float, action: Callable[[], None]) -> simpy.Event:
         """Call `action` at exactly `time` [s], immediately if that is now; return an event that fires then.
@@ -60,13 +67,12 @@ class VirtualClock(simpy.Environment):
         if time <= self.now:
             event.fire()
         else:
-            event.mark_triggered()
-            heappush(self.event_heap, (time, NORMAL, next(self._eid), event))
+            heappush(self.event_heap, (time, NORMAL, next(self._eid), event.fire, None))
         return event
 
     def call_soon(self, action: Callable[[], None]) -> None:
         """Call `action` at this time, after the events that are already due; never within this call."""
-        self.timeout(0).callbacks.append(lambda _: action())
+        self.call_after(0.0, lambda _: action(), None)
 
     def call_first_at(self, time: float, action: Callable[[], None]) -> None:
         """Call `action` at a time [s] written in a scenario, before all events computed for the same time.
@@ -75,14 +81,20 @@ class VirtualClock(simpy.Environment):
         no earlier than `time`. The action never runs within this call.
         """
 
-        def reach(_: simpy.Event) -> None:
-            self._now = self.now = max(self.now, time)
+        def reach(_: None) -> None:
+            self.now = max(self.now, time)
             action()
 
-        event = ImmediateEvent(self)
-        event.callbacks.append(reach)
-        event.mark_triggered()
-        heappush(self.event_heap, (time * (1 - ROUNDING), URGENT, next(self._eid), event))
+        heappush(self.event_heap, (time * (1 - ROUNDING), URGENT, next(self._eid), reach, None))
+
+
+def _process(event: simpy.Event) -> None:
+    callbacks = event.callbacks
+    event.callbacks = None  # type: ignore[assignment]  # SimPy's mark of a processed event
+    for callback in callbacks:
+        callback(event)
+    if not event._ok and not event.defused:
+        raise event._value
 
 
 class ImmediateEvent(simpy.Event):
@@ -91,14 +103,10 @@ class ImmediateEvent(simpy.Event):
     Waiters resume before `fire` returns, so all state that they may read must be consistent before the call.
     """
 
-    def mark_triggered(self, value: Any = None) -> None:
-        """Mark the event as triggered; the callbacks run when the clock reaches the event."""
-        self._ok = True
-        self._value = value
-
     def fire(self, value: Any = None) -> None:
         """Trigger the event and run its callbacks now."""
-        self.mark_triggered(value)
+        self._ok = True
+        self._value = value
         callbacks = self.callbacks
         self.callbacks = None  # type: ignore[assignment]
         for callback in callbacks:

@@ -7,11 +7,11 @@ import random
 
 import numpy as np
 import pytest
-import simpy
 from ground_truth.closed_forms import mean_value_analysis
 
 from psgdsim.cli.verify.checks import compare
 from psgdsim.core.network_model import NetworkModel
+from psgdsim.sim.clock import VirtualClock
 from psgdsim.sim.network.flows import simulate_flows
 from psgdsim.sim.network.network import SimNetwork
 from psgdsim.topologies import Link, Topology, star
@@ -33,7 +33,7 @@ def cable(bandwidth, latency, duplex="full"):
 
 def finish_times(topology, messages, model=None):
     """Run messages `(links, nbytes, start)` and return when each has arrived."""
-    env = simpy.Environment()
+    env = VirtualClock()
     network = SimNetwork(env, topology, model)
     ends = [math.nan] * len(messages)
 
@@ -116,7 +116,7 @@ def test_a_host_that_sends_to_itself_needs_no_time():
 
 def throughput(workers, stations, *, model="fluid", cycles=20_000, draw="uniform"):
     """Cycles per second of workers that compute for 1 s on average, then cross links that need 0.1 s alone."""
-    env = simpy.Environment()
+    env = VirtualClock()
     network = SimNetwork(env, line(*[8e9] * stations), NetworkModel(model=model, tcp="none"))
     rng = random.Random(7)
     left = cycles
@@ -212,7 +212,7 @@ def test_flow_without_a_tcp_window_gets_the_full_bandwidth():
 
 
 def test_the_network_of_a_run_makes_the_same_corrections():
-    env = simpy.Environment()
+    env = VirtualClock()
     network = SimNetwork(env, star(bandwidth=1e6, latency=0.01).build(2), NetworkModel(tcp="lv08"))
     ends = {}
     for src, dst in ((0, 1), (1, 0)):

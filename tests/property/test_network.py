@@ -12,13 +12,13 @@ from unittest import mock
 
 import numpy as np
 import pytest
-import simpy
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from instruments.fair_rates import maxmin
 from instruments.link_usage import link_usage
 
 from psgdsim.core.network_model import NetworkModel
+from psgdsim.sim.clock import VirtualClock
 from psgdsim.sim.network import carriers, fluid
 from psgdsim.sim.network.flows import simulate_flows
 from psgdsim.sim.network.fluid import FluidLinks
@@ -58,6 +58,11 @@ def traffic(topology, num, seed, spread):
             (topology.hosts[src], topology.hosts[dst], rnd.choice([1000, 20_000, rnd.randint(1, 10**5)]), start)
         )
     return flows
+
+
+def thresholds(few):
+    """Let numpy solve more than `few` flows, and let even two form a queue."""
+    return mock.patch.multiple(fluid, FEW_FLOWS=few, MIN_QUEUE=2)
 
 
 def naive(topology, flows, tcp):
@@ -101,7 +106,7 @@ def naive(topology, flows, tcp):
 def test_engine_agrees_with_a_naive_loop(tcp, few, seed, num, num_hosts, spread):
     topology = hosts(num_hosts, seed)
     flows = traffic(topology, num, seed, spread)
-    with mock.patch.object(fluid, "FEW_FLOWS", few):
+    with thresholds(few):
         got = simulate_flows(topology, flows, tcp)
     assert got == pytest.approx(naive(topology, flows, tcp), rel=1e-9, abs=1e-12)
 
@@ -117,10 +122,10 @@ def test_random_cases_cover_forming_and_dissolving_queues(monkeypatch):
             nums[len(self._queues) - before] += 1
 
         monkeypatch.setattr(FluidLinks, name, note)
-    monkeypatch.setattr(fluid, "FEW_FLOWS", 3)
+    monkeypatch.setattr(fluid, "MIN_QUEUE", 2)
     for seed in range(30):
-        topology = hosts(6, seed)
-        simulate_flows(topology, traffic(topology, 60, seed, 0.2))
+        topology = hosts(3, seed)
+        simulate_flows(topology, traffic(topology, 60, seed, 2))
     assert min(nums[1], nums[0], nums[-1]) > 10
 
 
@@ -163,8 +168,8 @@ def test_link_changes_and_cancellations_match_a_naive_simulation(seed, num, few)
     changes = [
         (rnd.uniform(0.3, 0.6), "link", rnd.randrange(10), rnd.choice([0.0, 4e6, 8e6, 2e7])) for _ in range(12)
     ] + [(rnd.uniform(0.3, 0.6), "cancel", rnd.randrange(num)) for _ in range(6)]
-    env = simpy.Environment()
-    with mock.patch.object(fluid, "FEW_FLOWS", few):
+    env = VirtualClock()
+    with thresholds(few):
         network = SimNetwork(env, topology)
         ends, sent = [math.nan] * num, {}
 
@@ -189,7 +194,7 @@ def test_link_changes_and_cancellations_match_a_naive_simulation(seed, num, few)
 
 def run_network(topology, flows, model):
     """Send messages through a run's network; return the arrivals, the network and what it carried over time."""
-    env = simpy.Environment()
+    env = VirtualClock()
     network = SimNetwork(env, topology, model)
     series = LinkSeries(network.counters, 64)
     ends = [math.nan] * len(flows)
@@ -263,7 +268,7 @@ class Watched(FluidLinks):
 @given(seed=st.integers(0, 10**6), num=st.integers(1, 90), few=st.sampled_from([3, 16]))
 def test_every_flow_is_stopped_by_a_full_link_on_which_none_is_faster(seed, num, few):
     topology = hosts(5, seed)
-    with mock.patch.object(fluid, "FEW_FLOWS", few), mock.patch.object(carriers, "FluidLinks", Watched):
+    with thresholds(few), mock.patch.object(carriers, "FluidLinks", Watched):
         assert len(simulate_flows(topology, traffic(topology, num, seed, 0.3))) == num
 
 

@@ -7,12 +7,12 @@ import random
 
 import numpy as np
 import pytest
-import simpy
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from instruments.link_usage import link_usage
 
 from psgdsim.core.network_model import NetworkModel
+from psgdsim.sim.clock import VirtualClock
 from psgdsim.sim.network.link_stats import LinkSeries
 from psgdsim.sim.network.network import SimNetwork
 from psgdsim.topologies import star
@@ -24,7 +24,7 @@ MODELS = [NetworkModel(tcp="none"), NetworkModel(tcp="lv08"), NetworkModel(model
 def traffic(seed, num, model):
     """Return a clock and a network on which messages come, are given up, and links change, until `END`."""
     rnd = random.Random(seed)
-    env = simpy.Environment()
+    env = VirtualClock()
     network = SimNetwork(env, star(bandwidth=8e3, latency=rnd.choice([0.0, 0.1])).build(4), model)
 
     def at(time, action):

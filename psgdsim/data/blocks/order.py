@@ -104,11 +104,10 @@ class SampleOrder:
         """
         if type(block) is PerRank:
             return self._ids_per_rank(step, block)
-        if self._last_ids.get(block, (None,))[0] == step:
-            return self._last_ids[block][1]
-        [ids] = self.span(step, 1, block)
-        self._last_ids[block] = step, ids
-        return ids
+        last = self._last_ids.get(block)
+        if last is None or last[0] != step:
+            last = self._last_ids[block] = step, self._take(step, 1, block)
+        return last[1]
 
     def span(self, step: int, num: int, block: int) -> np.ndarray:
         """Return the sample ids of one block in `num` steps from `step` on, int32, `(num, rows[block])`, read-only.
@@ -116,17 +115,22 @@ class SampleOrder:
         Raises:
             ValueError: there is no such step or block.
         """
+        return self._take(step, num, block).reshape(num, self._rows[block])
+
+    def _take(self, step: int, num: int, block: int) -> np.ndarray:
+        """Return the ids of `span` as one vector."""
         if step < 1 or not 0 <= block < len(self._shards):
             raise ValueError(f"expected step >= 1 and block in 0..{len(self._shards) - 1}; got {step} and {block}")
         count, length = self._rows[block], self._draw_lengths[block]
-        parts = [self._shards[block][:0]]
+        parts = []
         position, end = (step - 1) * count, (step - 1 + num) * count
         while position < end:
             number, offset = divmod(position, length)
             part = self._cached_draw(block, number)[offset : offset + end - position]
             parts.append(part)
             position += len(part)
-        ids = np.concatenate(parts).reshape(num, count)
+        # A copy, because a view would keep the whole draw in memory for as long as a deferred call has the ids.
+        ids = parts[0].copy() if len(parts) == 1 else np.concatenate([self._shards[block][:0], *parts])
         ids.flags.writeable = False
         return ids
 

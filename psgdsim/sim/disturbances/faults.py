@@ -134,7 +134,9 @@ class SimFaultInjector:
 
     def begin_step(self, rank: int, step: int) -> None:
         """Trigger the faults that are due when a rank begins this step."""
-        triggers = self._step_triggers.get(step, [])
+        triggers = self._step_triggers.get(step)
+        if not triggers:
+            return
         for i, target in list(triggers):
             if target in (rank, LINK_TARGET):
                 triggers.remove((i, target))

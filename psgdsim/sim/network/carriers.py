@@ -8,11 +8,9 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 import numpy as np
-import simpy
-from simpy.events import EventPriority
 
 from psgdsim.base.units import horizon
-from psgdsim.sim.clock import ImmediateEvent
+from psgdsim.sim.clock import VirtualClock
 from psgdsim.sim.network.flow_table import Flow
 from psgdsim.sim.network.fluid import FluidLinks
 from psgdsim.sim.network.link_stats import LinkOccupancy
@@ -20,7 +18,7 @@ from psgdsim.sim.network.max_min import Floats
 
 OnArrival = Callable[[Flow], None]
 
-LATE_PRIORITY = EventPriority(2)
+LATE_PRIORITY = 2
 """The SimPy priority of events that must run after all others at the same instant; ordinary events have priority 1."""
 
 
@@ -36,7 +34,7 @@ class MessageCarrier(ABC):
         occupancy: tracks the number of messages on each link.
     """
 
-    env: simpy.Environment
+    env: VirtualClock
     bandwidth: Sequence[float]
     latency: Sequence[float]
     on_arrival: OnArrival
@@ -62,103 +60,84 @@ class MessageCarrier(ABC):
         """
 
 
-class FlowCarrier(MessageCarrier):
-    """A carrier in which a message becomes a flow once the latency has passed."""
-
-    def start(self, message: Flow) -> None:
-        """Admit a message after the path's latency."""
-        if message.path.delay > 0:
-            self.env.timeout(message.path.delay, message).callbacks.append(self._after_latency)
-        else:
-            self._admit(message)
-
-    def _after_latency(self, timer: simpy.Event) -> None:
-        message: Flow = timer.value  # type: ignore[assignment]
-        if not message.is_cancelled:
-            self._admit(message)
-
-    @abstractmethod
-    def _admit(self, message: Flow) -> None:
-        """Admit a message now."""
-
-
 @dataclass(eq=False)
-class FluidCarrier(FlowCarrier):
-    """A carrier whose flows share links max-min fairly."""
+class FluidCarrier(MessageCarrier):
+    """A carrier whose flows share links max-min fairly, once the latency has passed."""
 
     def __post_init__(self) -> None:
         self._links = FluidLinks(self.bandwidth)
         self._has_pending_update = False  # whether `_update_rates` is scheduled
-        self._wake_time = math.inf  # when `_timer` fires [s]
+        self._wake_time = math.inf  # of the only alarm that is still valid [s]
+        self._alarm = 0  # its number
         self._finish_horizon = 0.0  # after a bandwidth change, flows due by this time complete despite rounding
-        self._timer: simpy.Event | None = None
+
+    def start(self, message: Flow) -> None:
+        """Admit a message after its delay."""
+        if message.delay > 0:
+            self.env.call_after(message.delay, self._admit, message)
+        else:
+            self._admit(message)
 
     def _admit(self, message: Flow) -> None:
+        if message.is_cancelled:
+            return
         if message.nbits == 0 or not message.path.links:
             self.on_arrival(message)
             return
-        self.occupancy.enter(message.path.route, self.env.now)
-        finish = self._links.add(message, self.env.now)
-        self._reschedule(finish)
+        now = self.env.now
+        self.occupancy.change(message.path.route, 1, now)
+        self._wake_at(self._links.add(message, now))
 
     def cancel(self, message: Flow) -> None:
         """Cancel a flow; the bits carried so far stay counted."""
         message.is_cancelled = True
         if message in self._links:
-            self._links.end(message, self.env.now, is_complete=False)
-            self.occupancy.leave(message.path.route, self.env.now)
-            self._reschedule(math.inf)
+            self._links.cancel(message, self.env.now)
+            self.occupancy.change(message.path.route, -1, self.env.now)
+            self._wake_at(math.inf)
 
     def set_bandwidth(self, link: int, bandwidth: float) -> None:
         """Recompute the rates for a new capacity; 0 stalls all flows on the link until the next change."""
         self._links.set_bandwidth(link, bandwidth, self.env.now)
         self._finish_horizon = horizon(self.env.now)
-        self._wake_at(self.env.now)
-        self._reschedule(math.inf)
+        if self.env.now < self._wake_time:
+            self._set_alarm(self.env.now)
+        self._wake_at(math.inf)
 
     def usage(self, now: float) -> Floats:
         """As in `MessageCarrier`."""
         return self._links.usage(now)
 
-    def _reschedule(self, next_finish: float) -> None:
-        """Recompute the rates after all other events of this instant, or just wait if no rate can have changed."""
-        if not self._links.is_dirty:
-            self._wake_at(next_finish)
+    def _wake_at(self, time: float) -> None:
+        """Wake up no later than `time` [s]; if rates may have changed, after all other events of this instant."""
+        if not self._links.changed:
+            if time < self._wake_time:
+                self._set_alarm(time)
         elif not self._has_pending_update:
             self._has_pending_update = True
-            late = ImmediateEvent(self.env)
-            late.callbacks.append(self._update_rates)
-            # `succeed` would schedule the event with the ordinary priority.
-            late.mark_triggered()
-            self.env.schedule(late, LATE_PRIORITY)
+            self.env.call_after(0.0, self._update_rates, None, LATE_PRIORITY)
 
-    def _update_rates(self, _: simpy.Event) -> None:
+    def _set_alarm(self, time: float) -> None:
+        self._wake_time = time
+        self._alarm += 1
+        self.env.call_after(max(0.0, time - self.env.now), self._wake, self._alarm)
+
+    def _update_rates(self, _: None) -> None:
         self._has_pending_update = False
         self._links.update_rates(self.env.now)
         self._wake_at(self._links.next_finish())
 
-    def _wake_at(self, time: float) -> None:
-        """Schedule a wake-up no later than `time`; one that turns out to be early just schedules the next."""
-        if time >= self._wake_time:
-            return
-        self._wake_time = time
-        self._timer = self.env.timeout(max(0.0, time - self.env.now))
-        self._timer.callbacks.append(self._wake)
-
-    def _wake(self, timer: simpy.Event) -> None:
-        if timer is not self._timer:  # an earlier one has replaced it, and SimPy cannot cancel a timeout
+    def _wake(self, alarm: int) -> None:
+        """Deliver the flows that have finished; an alarm that turns out to be early just sets the next."""
+        if alarm != self._alarm:  # an earlier one has replaced it, and SimPy cannot cancel an alarm
             return
         self._wake_time = math.inf
-        self._timer = None
         now = self.env.now
-        for flow in self._links.due_flows(max(now, self._finish_horizon)):
-            self._links.end(flow, now)
-            self.occupancy.leave(flow.path.route, now)
+        links = self._links
+        for flow in links.end_finished(now, max(now, self._finish_horizon)):
+            self.occupancy.change(flow.path.route, -1, now)
             self.on_arrival(flow)
-        if self._links.is_dirty:
-            self._reschedule(math.inf)
-        else:
-            self._wake_at(self._links.next_finish())
+        self._wake_at(math.inf if links.changed else links.next_finish())
 
 
 @dataclass(eq=False)
@@ -176,7 +155,7 @@ class IdealCarrier(MessageCarrier):
 
     def start(self, message: Flow) -> None:
         """Schedule the arrival regardless of other traffic; stall while a link has no bandwidth."""
-        time = message.path.delay
+        time = message.delay
         if message.nbits:
             bandwidths = [self.bandwidth[link] for link in message.path.route]
             narrowest = min(bandwidths, default=math.inf)
@@ -185,10 +164,9 @@ class IdealCarrier(MessageCarrier):
                 return
             time += message.nbits / narrowest
             self._in_flight[message] = self.env.now + time, bandwidths
-        self.env.timeout(time, message).callbacks.append(self._arrive)
+        self.env.call_after(time, self._arrive, message)
 
-    def _arrive(self, timer: simpy.Event) -> None:
-        message: Flow = timer.value  # type: ignore[assignment]
+    def _arrive(self, message: Flow) -> None:
         if message.is_cancelled:
             return
         if message.nbits:

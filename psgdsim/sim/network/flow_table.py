@@ -26,42 +26,45 @@ _UNUSED_ROW: Final = {
     "finish": math.inf,
     "penalty": 1.0,
     "ceiling": math.inf,
+    "nbits": 0.0,
+    "goodput": 1.0,
 }
 """The columns of the table, with the values of an unused row, which never finishes.
 
 The columns are the granted rate [bit/s], the bits that were left at the grant, the time of that grant [s], the finish
-time [s], and the path's penalty and ceiling. Sizes and rates are in gross bits, `nbits / goodput`.
+time [s], the path's penalty and ceiling, the payload [bit], and the path's goodput. Other sizes and rates are in gross
+bits, `nbits / goodput`.
 """
 
 
 class _FlowLinkMatrix(NamedTuple):
-    """The entries of the sparse flow-link matrix; see `max_min.fair_levels`."""
+    """The entries of the sparse flow-link matrix; see `max_min.fair_levels`. Acknowledgements are no `crossings`."""
 
     flow: Ints
     link: Ints
     weight: Floats
+    crossings: Floats
 
 
-_EMPTY_MATRIX: Final = _FlowLinkMatrix(np.zeros(0, np.int64), np.zeros(0, np.int64), np.zeros(0))
+_EMPTY_MATRIX: Final = _FlowLinkMatrix(np.zeros(0, np.int64), np.zeros(0, np.int64), np.zeros(0), np.zeros(0))
 
 
 class Flow:
-    """A message in flight; `owner` is arbitrary data of the caller.
+    """A message in flight, which enters its links after `delay` [s]; `owner` is arbitrary data of the caller.
 
-    A flow is either in a `FlowTable`, or in a `queue` of flows with a common rate.
+    A flow is alone on its links, in a `FlowTable`, or in a `queue` of flows with a common rate.
     """
 
-    __slots__ = ("accounted", "is_cancelled", "nbits", "order", "owner", "path", "queue", "row")
+    row = -1  # in the table; negative while it is not there
+    order = -1  # of entry; flows that finish together are delivered in this order
+    queue: BottleneckQueue | None = None
+    is_cancelled = False
 
     def __init__(self, path: FlowPath, nbits: float, owner: Any = None) -> None:
         self.path = path
+        self.delay = path.delay
         self.nbits = nbits
         self.owner = owner
-        self.row = -1  # in the table; negative while it is not there
-        self.order = -1  # of entry; flows that finish together are delivered in this order
-        self.queue: BottleneckQueue | None = None
-        self.accounted = 0.0  # the bits that the busy times of its links already include
-        self.is_cancelled = False
 
 
 class BottleneckQueue(ProcessorSharing[Flow]):
@@ -85,6 +88,9 @@ class FlowTable:
         self._columns: dict[str, Floats] = {}
         self._rebuild(64)
 
+    def __len__(self) -> int:
+        return self._num_flows
+
     def _rebuild(self, size: int) -> None:
         """Rebuild the columns with a new size, dropping the rows of removed flows."""
         rows = [row for row, flow in enumerate(self._flows) if flow is not None]
@@ -103,6 +109,8 @@ class FlowTable:
         self._finish = cells["finish"]
         self._penalty = cells["penalty"]
         self._ceiling = cells["ceiling"]
+        self._nbits = cells["nbits"]
+        self._goodput = cells["goodput"]
         self._num_listed = 0  # the number of rows already in the flow-link matrix
         self._matrix = _EMPTY_MATRIX
 
@@ -121,6 +129,8 @@ class FlowTable:
         self._finish[row] = math.inf
         self._penalty[row] = flow.path.penalty
         self._ceiling[row] = flow.path.ceiling
+        self._nbits[row] = flow.nbits
+        self._goodput[row] = flow.path.goodput
 
     def remove(self, flow: Flow) -> None:
         """Remove a flow."""
@@ -155,7 +165,7 @@ class FlowTable:
         """Assign max-min fair rates to all flows, given the capacity of each link [bit/s]."""
         rows = {name: column[: len(self._flows)] for name, column in self._columns.items()}
         is_live = np.isfinite(rows["left"])
-        level = fair_levels(capacity, *self._flow_link_matrix(), rows["ceiling"], is_live)
+        level = fair_levels(capacity, *self._flow_link_matrix()[:3], rows["ceiling"], is_live)
         granted = np.minimum(level / rows["penalty"], UNLIMITED_RATE)
 
         # The rest is `set_rate`, for all rows at once.
@@ -177,8 +187,9 @@ class FlowTable:
             rows = np.repeat([flow.row for flow in new], [len(path.links) for path in paths])
             links = np.fromiter(itertools.chain.from_iterable(path.links for path in paths), np.int64, len(rows))
             weights = np.fromiter(itertools.chain.from_iterable(path.weights for path in paths), float, len(rows))
-            flow, link, weight = self._matrix
-            self._matrix = _FlowLinkMatrix(np.append(flow, rows), np.append(link, links), np.append(weight, weights))
+            crossings = [path.weights if path.is_plain else map(path.route.count, path.links) for path in paths]
+            added = rows, links, weights, np.fromiter(itertools.chain.from_iterable(crossings), float, len(rows))
+            self._matrix = _FlowLinkMatrix(*map(np.concatenate, zip(self._matrix, added, strict=True)))
         self._num_listed = len(self._flows)
         return self._matrix
 
@@ -201,9 +212,16 @@ class FlowTable:
         flows = [self._flows[row] for row in rows]
         return [flow for flow in flows if flow is not None]
 
-    def finish_time(self, flow: Flow) -> float:
-        """Return a flow's finish time at the current rate [s]."""
-        return self._finish[flow.row]
+    def progress(self, num_links: int, now: float) -> tuple[Floats, Floats]:
+        """Return the payload and the gross bits, with acknowledgements, that the flows have put on each link so far."""
+        rows = {name: column[: len(self._flows)] for name, column in self._columns.items()}
+        left = np.maximum(rows["left"] - rows["rate"] * (now - rows["since"]), 0.0)
+        nbits = np.where(np.isfinite(left), rows["nbits"] - left * rows["goodput"], 0.0)
+        flow, link, weight, crossings = self._flow_link_matrix()
+        levels = nbits / rows["goodput"] * rows["penalty"]
+        return np.bincount(link, crossings * nbits[flow], num_links), np.bincount(
+            link, weight * levels[flow], num_links
+        )  # type: ignore[return-value]
 
     def rate(self, flow: Flow) -> float:
         """Return the rate granted to a flow [bit/s]."""

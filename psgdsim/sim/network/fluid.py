@@ -1,9 +1,12 @@
 """Incremental max-min fair sharing: which flows use each link, and which rates a change affects.
 
-This module has no clock: the caller passes the current time and must call back at `next_finish`. Rates are recomputed
-only for flows that are connected to a change through shared links. Flows that have one common bottleneck and share no
-link with other flows form a queue, in which all have the same rate and need no individual updates. The remaining rates
-are computed in Python for a few flows, and with numpy for many.
+This module has no clock: the caller passes the current time and must call back at `next_finish`. A flow is in one of
+three places, together with all others on its links:
+
+- *alone*, with the finish time of its entry;
+- in a *queue* of flows with one common bottleneck, which all have the same rate and need no individual updates;
+- in the *table*. There the rates of the flows that are connected to a change through shared links are recomputed, in
+  Python for a few flows, and with numpy for many.
 """
 
 from __future__ import annotations
@@ -11,22 +14,32 @@ from __future__ import annotations
 import math
 from collections import Counter
 from collections.abc import Collection, Iterable, Sequence
+from heapq import heapify, heappop, heappush
+from operator import attrgetter
 from typing import Final
 
 import numpy as np
 
 from psgdsim.sim.network.flow_table import BottleneckQueue, Flow, FlowTable
 from psgdsim.sim.network.max_min import TIE_TOLERANCE, Floats, fair_levels_scalar
+from psgdsim.sim.network.paths import FlowPath, uncontended_rate
+from psgdsim.sim.network.processor_sharing import UNLIMITED_RATE
 
 FEW_FLOWS: Final = 24
-"""Up to this many flows are traversed link by link and solved in Python; more than this can form a queue."""
+"""Up to this many flows of the table are traversed link by link and solved in Python."""
+
+MIN_QUEUE: Final = 4
+"""The fewest flows on a link that form a queue."""
 
 TIME_TOLERANCE: Final = 4e-15
 """The relative difference below which finish times are equal, so that rounding cannot separate flows."""
 
+_LoneFlow = tuple[float, int, Flow, float, float]
+"""The finish time [s] and `order` of a flow that is alone, the flow, its time of entry [s] and its rate [bit/s]."""
+
 
 class FluidLinks:
-    """Links with the given bandwidths [bit/s], shared by flows."""
+    """Links with the given bandwidths [bit/s], shared by flows; `changed` has the links that need `update_rates`."""
 
     def __init__(self, bandwidths: Sequence[float]) -> None:
         self._bandwidth = list(bandwidths)
@@ -34,182 +47,203 @@ class FluidLinks:
         num = len(bandwidths)
         # Dicts serve as sets that keep their order, so that every run adds the same numbers in the same order.
         self._flows_on: list[dict[Flow, None]] = [{} for _ in range(num)]  # the flows on each link
-        self._dirty: dict[int, None] = {}  # links that have changed since the last `update_rates`
-        self._newcomers: dict[Flow, None] = {}  # flows that have no rate yet
+        self.changed: dict[int, None] = {}
         self._flows: dict[Flow, None] = {}
         self._num_added = 0
+        self._lone: dict[Flow, _LoneFlow] = {}
+        self._lone_finishes: list[_LoneFlow] = []  # a heap, also with flows that are no longer alone
         self._table = FlowTable()
         self._queues: dict[BottleneckQueue, None] = {}
         self._queue_backoff = 0  # the number of rate updates before a queue is tried again
-        self._carried = [0.0] * num  # by flows that have ended: a sum of all their partial readings would not be exact
-        self._granted = [0.0] * num  # gross bits since the link's last bandwidth change
-        self._busy = [0.0] * num  # busy time before that change
+        self._carried = [0.0] * num  # the payload of the flows that have ended
+        self._granted = [0.0] * num  # their gross bits, less all that the link had carried at its last change
+        self._busy = [0.0] * num  # the busy time before that change
 
     def __contains__(self, flow: object) -> bool:
         return flow in self._flows
 
-    @property
-    def is_dirty(self) -> bool:
-        """Whether a change requires a call of `update_rates`."""
-        return bool(self._dirty)
-
     # --- events -----------------------------------------------------------------------------------------------
 
     def add(self, flow: Flow, now: float) -> float:
-        """Add a flow. A flow that shares no link starts now; otherwise the next `update_rates` sets the rate.
-
-        Returns the flow's finish time if nothing changes [s], or infinity if that is not known yet.
-        """
+        """Add a flow; return the next finish time that this sets [s], or infinity if only `update_rates` can tell."""
         self._num_added += 1
-        path = flow.path
-        flows_on = self._flows_on
-        self._table.add(flow, flow.nbits / path.goodput, now)
-        self._flows[flow] = None
         flow.order = self._num_added
+        self._flows[flow] = None
+        path = flow.path
+        neighbours: dict[Flow, None] = {}  # one from each link
         for link in path.links:
-            flows_on[link][flow] = None
+            flows = self._flows_on[link]
+            if flows:
+                neighbours[next(iter(flows))] = None
+            flows[flow] = None
+        if neighbours:
+            return self._add_beside(flow, neighbours, now)
+        rate = min(uncontended_rate(path, self._bandwidth), UNLIMITED_RATE)
+        finish = now + flow.nbits / path.goodput / rate if rate > 0 else math.inf
+        entry = self._lone[flow] = finish, flow.order, flow, now, rate
+        heappush(self._lone_finishes, entry)
+        return finish
 
-        is_alone = max([len(flows_on[link]) for link in path.links]) == 1
-        if is_alone:
-            levels = [self._bandwidth[link] / weight for link, weight in zip(path.links, path.weights, strict=True)]
-            level = min(path.ceiling, *levels)
-            self._table.set_rate(flow, level / path.penalty, now)
-            return self._table.finish_time(flow)
-        self._newcomers[flow] = None
-        for link in path.links:
-            self._dirty[link] = None
+    def _add_beside(self, flow: Flow, neighbours: Collection[Flow], now: float) -> float:
+        """Add a flow to the queue of all its neighbours if it fits there, and otherwise move them all to the table."""
+        path = flow.path
+        queues = {neighbour.queue for neighbour in neighbours}
+        queue = queues.pop()
+        if queue is not None and not queues and path.is_plain and queue.link in path.links:
+            flow.queue = queue
+            queue.enter(flow, flow.nbits / path.goodput, now)
+            queue.limit = min(queue.limit, self._rate_limit(path, queue.link))
+            self._share(queue, now)
+            return queue.next_finish
+        for neighbour in neighbours:
+            self._move_to_table(neighbour, now)
+        self._table.add(flow, flow.nbits / path.goodput, now)
+        self.changed.update(dict.fromkeys(path.links))
         return math.inf
 
-    def end(self, flow: Flow, now: float, *, is_complete: bool = True) -> None:
-        """Remove a flow that has arrived or was cancelled."""
-        if is_complete:
-            self._add_busy_time(flow, flow.nbits)
-        else:
-            self._add_busy_time(flow, self._carried_bits(flow, now))
-        _add_on_route(self._carried, flow, flow.accounted)
-        del self._flows[flow]
-        self._newcomers.pop(flow, None)
+    def _move_to_table(self, flow: Flow, now: float) -> None:
+        """Give a flow a row of the table unless it has one, together with the rest of its queue."""
         if flow.queue is not None:
-            flow.queue.leave(flow)
-            if not len(flow.queue):
-                del self._queues[flow.queue]
-        elif flow.row >= 0:  # a flow that `due_flows` took from its queue is in neither place
+            self._dissolve_queue(flow.queue, now)
+        elif flow in self._lone:
+            *_, since, rate = self._lone.pop(flow)
+            self._table.add(flow, flow.nbits / flow.path.goodput, since)
+            self._table.set_rate(flow, rate, since)
+            if len(self._lone_finishes) > 2 * len(self._lone):  # or the heap would grow behind a long flow
+                self._lone_finishes = list(self._lone.values())
+                heapify(self._lone_finishes)
+
+    def end_finished(self, now: float, until: float) -> list[Flow]:
+        """Remove and return the flows that finish by `until` [s], which rounding may put after `now`, by entry."""
+        horizon = until * (1 + TIME_TOLERANCE)
+        due = self._table.due_flows(horizon) if len(self._flows) > len(self._lone) else []
+        lone = self._lone_finishes
+        while lone and lone[0][0] <= horizon:
+            entry = heappop(lone)
+            if self._lone.get(entry[2]) is entry:
+                due.append(entry[2])
+        queues = [queue for queue in self._queues if queue.next_finish <= horizon] if self._queues else ()
+        for queue in queues:
+            while queue.next_finish <= horizon:
+                due.append(queue.finish())
+                queue.set_rate(queue.rate, now)
+        if len(due) > 1:
+            due.sort(key=attrgetter("order"))
+        for flow in due:
+            self._remove(flow, flow.nbits)
+        for queue in queues:
+            self._share(queue, now)
+        return due
+
+    def cancel(self, flow: Flow, now: float) -> None:
+        """Remove a flow that has not finished."""
+        self._move_to_table(flow, now)
+        self._remove(flow, self._carried_bits(flow, now))
+
+    def _remove(self, flow: Flow, nbits: float) -> None:
+        """Remove a flow that has carried `nbits`; if it was in a queue, it has left that."""
+        path = flow.path
+        _count_bits(path, nbits, self._carried, self._granted)
+        del self._flows[flow]
+        for link in path.links:
+            del self._flows_on[link][flow]
+        if flow.row >= 0:
             self._table.remove(flow)
-        for link in flow.path.links:
-            flows = self._flows_on[link]
-            del flows[flow]
-            if flows:
-                self._dirty[link] = None
+            self.changed.update(dict.fromkeys(filter(self._flows_on.__getitem__, path.links)))
+        else:
+            flow.queue = None
+            self._lone.pop(flow, None)
 
     def set_bandwidth(self, link: int, bandwidth: float, now: float) -> None:
         """Change a link's capacity [bit/s]; 0 stalls all flows on the link."""
+        in_flight = 0.0
         for flow in self._flows_on[link]:
-            self._add_busy_time(flow, self._carried_bits(flow, now))
-            if flow.queue is not None:
-                flow.queue.limit = 0.0  # this makes `_update_queues` compute it again
+            self._move_to_table(flow, now)
+            path = flow.path
+            in_flight += path.coefficients[path.links.index(link)] * (self._carried_bits(flow, now) / path.goodput)
         # Bits convert to busy time at the bandwidth under which they were granted.
         if self._bandwidth[link] > 0:
-            self._busy[link] += self._granted[link] / self._bandwidth[link]
-        self._granted[link] = 0.0
+            self._busy[link] += (self._granted[link] + in_flight) / self._bandwidth[link]
+        self._granted[link] = -in_flight
         self._bandwidth[link] = bandwidth
         self._capacity[link] = bandwidth
-        self._dirty[link] = None
+        self.changed[link] = None
 
     def next_finish(self) -> float:
         """Return when the next flow ends if nothing changes [s]; infinite if none does."""
-        return min([self._table.next_finish(), *[queue.next_finish for queue in self._queues]])
-
-    def due_flows(self, now: float) -> list[Flow]:
-        """Return the flows that finish by `now`, in order of entry; the caller must call `end` for each."""
-        horizon = now * (1 + TIME_TOLERANCE)
-        due = self._table.due_flows(horizon)
-        for queue in list(self._queues):
-            while queue.next_finish <= horizon:
-                flow = queue.finish()
-                flow.queue = None
-                due.append(flow)
-                queue.set_rate(queue.rate, now)
-            if not len(queue):
-                del self._queues[queue]
-        if len(due) > 1:
-            due.sort(key=lambda flow: flow.order)
-        return due
+        lone = self._lone_finishes
+        while lone and self._lone.get(lone[0][2]) is not lone[0]:
+            heappop(lone)
+        finish = lone[0][0] if lone else math.inf
+        if len(self._lone) == len(self._flows):
+            return finish
+        return min(finish, self._table.next_finish(), *map(_NEXT_FINISH, self._queues))
 
     # --- queries ----------------------------------------------------------------------------------------------
 
     def rate(self, flow: Flow) -> float:
         """Return the rate granted to a flow [bit/s]; with a TCP model, only part of the rate is payload."""
-        if flow.queue is None:
-            return self._table.rate(flow)
-        return flow.queue.rate
+        if flow in self._lone:
+            return self._lone[flow][-1]
+        return self._table.rate(flow) if flow.queue is None else flow.queue.rate
 
     def usage(self, now: float) -> Floats:
         """Return each link's carried bits and equivalent busy time at full bandwidth [s], up to `now`.
 
         The busy time includes acknowledgements and headers. The utilisation is busy time / elapsed time.
         """
-        carried = list(self._carried)
-        for flow in self._flows:
-            self._add_busy_time(flow, self._carried_bits(flow, now))
-            _add_on_route(carried, flow, flow.accounted)
-        usage = np.empty((len(carried), 2))
-        bandwidth = self._capacity
-        usage[:, 0] = carried
-        granted = np.divide(self._granted, bandwidth, out=np.zeros_like(bandwidth), where=bandwidth > 0)
-        np.add(self._busy, granted, out=usage[:, 1])
-        return usage
+        carried, granted = list(self._carried), list(self._granted)
+        has_large_table = len(self._table) > FEW_FLOWS
+        queued = (self._flows_on[queue.link] for queue in self._queues)
+        for flows in (self._lone, *queued) if has_large_table else (self._flows,):
+            for flow in flows:
+                _count_bits(flow.path, self._carried_bits(flow, now), carried, granted)
+        usage = np.array([carried, granted])
+        if has_large_table:
+            usage += self._table.progress(len(carried), now)
+        usage[1] = self._busy + np.divide(
+            usage[1], self._capacity, out=np.zeros(len(carried)), where=self._capacity > 0
+        )
+        return usage.T
 
     def _carried_bits(self, flow: Flow, now: float) -> float:
         """Return the payload that a flow has carried up to `now` [bit]."""
-        if flow.queue is None:
-            return flow.nbits - self._table.bits_left(flow, now) * flow.path.goodput
-        return flow.nbits - flow.queue.bits_left(flow, now) * flow.path.goodput
+        goodput = flow.path.goodput
+        if flow in self._lone:
+            *_, since, rate = self._lone[flow]
+            left = max(0.0, flow.nbits / goodput - rate * (now - since))
+        else:
+            left = (self._table if flow.queue is None else flow.queue).bits_left(flow, now)
+        return flow.nbits - left * goodput
 
-    def _add_busy_time(self, flow: Flow, total: float) -> None:
-        """Add a flow's progress to the busy time of its links."""
-        path = flow.path
-        nbits = total - flow.accounted
-        flow.accounted = total
-        if path.is_plain:
-            for link in path.route:
-                self._granted[link] += nbits
-            return
-        gross = nbits / path.goodput
-        for link, coefficient in zip(path.links, path.coefficients, strict=True):
-            self._granted[link] += coefficient * gross
-
-    # --- sharing ----------------------------------------------------------------------------------------------
+    # --- the table --------------------------------------------------------------------------------------------
 
     def update_rates(self, now: float) -> None:
         """Recompute the rates on the links that have changed since the last call."""
-        changed = self._dirty
-        self._dirty = {}
-        newcomers = self._newcomers
-        self._newcomers = {}
-        if self._queues:
-            changed = self._update_queues(changed, newcomers, now)
+        # Since its change, a link may have been emptied, and then got flows that have their rates.
+        changed = [link for link in self.changed if (flows := self._flows_on[link]) and next(iter(flows)).row >= 0]
+        self.changed = {}
         if not changed:
             return
         flows = self._connected_flows(changed)
         if flows is None:
             self._table.update_rates(self._capacity, now)
-            busiest = max(changed, key=lambda link: len(self._flows_on[link]))
-            self._try_queue(busiest, now)
-            return
-        levels = fair_levels_scalar([flow.path for flow in flows], self._bandwidth)
-        for flow, level in zip(flows, levels, strict=True):
-            self._table.set_rate(flow, level / flow.path.penalty, now)
+        else:
+            levels = fair_levels_scalar([flow.path for flow in flows], self._bandwidth)
+            for flow, level in zip(flows, levels, strict=True):
+                self._table.set_rate(flow, level / flow.path.penalty, now)
+        if flows is None or len(flows) >= MIN_QUEUE:
+            self._try_queue(max(changed, key=lambda link: len(self._flows_on[link])), now)
 
-    def _connected_flows(self, changed: Iterable[int]) -> list[Flow] | None:
+    def _connected_flows(self, changed: Iterable[int]) -> dict[Flow, None] | None:
         """Return the flows connected to the changed links, or None if there are more than `FEW_FLOWS`."""
-        flows_on = self._flows_on
         links = list(changed)
         flows: dict[Flow, None] = {}
-        if max([len(flows_on[link]) for link in links]) > FEW_FLOWS:
-            return None
         seen = set(links)
         for link in links:  # the list grows during the loop
-            for flow in flows_on[link]:
+            if len(self._flows_on[link]) > FEW_FLOWS:
+                return None
+            for flow in self._flows_on[link]:
                 if flow in flows:
                     continue
                 flows[flow] = None
@@ -219,107 +253,84 @@ class FluidLinks:
                         links.append(other)
             if len(flows) > FEW_FLOWS:
                 return None
-        return list(flows)
+        return flows
 
     # --- queues -----------------------------------------------------------------------------------------------
 
-    def _update_queues(self, changed: dict[int, None], newcomers: Iterable[Flow], now: float) -> dict[int, None]:
-        """Add new flows to queues, then update or dissolve the queues; return the changed links without a queue."""
-        for flow in newcomers:
-            self._join_queue(flow, now)
-        queues = {link: self._link_queue(link) for link in changed}
-        for queue in dict.fromkeys(queues.values()):
-            if queue is None:
-                continue
-            num = len(self._flows_on[queue.link])
-            rate = self._bandwidth[queue.link] / num
-            # The stored limit is only a lower bound; the true one takes a pass over all members.
-            if rate * (1 - TIE_TOLERANCE) > queue.limit:
-                queue.limit = self._queue_rate_limit(queue.link)
-            # A queue forms above `FEW_FLOWS` flows and lasts down to half of that, so it does not flip with each flow.
-            if 2 * num <= FEW_FLOWS or rate * (1 - TIE_TOLERANCE) > queue.limit:
-                self._dissolve_queue(queue, now)
-            else:
-                queue.set_rate(rate, now)
-        return {link: None for link, queue in queues.items() if queue not in self._queues}
-
-    def _link_queue(self, link: int) -> BottleneckQueue | None:
-        """Return the queue of the flows on a link, judged by the first flow; new flows without a queue come last."""
-        flows = self._flows_on[link]
-        if not flows:
-            return None
-        return next(iter(flows)).queue
-
-    def _join_queue(self, flow: Flow, now: float) -> None:
-        """Add a new flow to the queue on its links; dissolve the queue if outside flows share the flow's links."""
-        links = flow.path.links
-        queues = {queue: None for queue in map(self._link_queue, links) if queue is not None}
-        if not queues:
+    def _share(self, queue: BottleneckQueue, now: float) -> None:
+        """Give the members of a queue equal shares of its link; dissolve it if something else would limit them."""
+        num = len(self._flows_on[queue.link])
+        if not num:
+            del self._queues[queue]
             return
-        queue = next(iter(queues))
-        if not self._fits_queue(flow, queue):
-            for queue in queues:
-                self._dissolve_queue(queue, now)
-            return
-        self._move_to_queue(flow, queue, now)
-        for link in links:
-            if link != queue.link:
-                queue.limit = min(queue.limit, self._bandwidth[link] / len(self._flows_on[link]))
-
-    def _fits_queue(self, flow: Flow, queue: BottleneckQueue) -> bool:
-        """Return whether a new flow is plain, crosses a queue's bottleneck, and meets no flow outside the queue."""
-        for link in flow.path.links:
-            first = next(iter(self._flows_on[link]))
-            if first is not flow and first.queue is not queue:
-                return False
-        return queue.link in flow.path.links and flow.path.is_plain
-
-    def _move_to_queue(self, flow: Flow, queue: BottleneckQueue, now: float) -> None:
-        """Move a flow from the table to a queue."""
-        left = self._table.bits_left(flow, now)
-        self._table.remove(flow)
-        flow.queue = queue
-        queue.enter(flow, left, now)
+        rate = self._bandwidth[queue.link] / num
+        # The stored limit is only a lower bound; the true one takes a pass over all members.
+        if rate * (1 - TIE_TOLERANCE) > queue.limit:
+            queue.limit = self._queue_rate_limit(queue.link)
+        if rate * (1 - TIE_TOLERANCE) > queue.limit:
+            self._dissolve_queue(queue, now)
+        else:
+            queue.set_rate(rate, now)
 
     def _dissolve_queue(self, queue: BottleneckQueue, now: float) -> None:
-        """Move the members of a queue back to the table; the rates must then be recomputed."""
+        """Move the members of a queue to the table, where they have no rates until `update_rates`."""
         del self._queues[queue]
+        self.changed[queue.link] = None
         for flow in self._flows_on[queue.link]:
             if flow.queue is queue:
                 flow.queue = None
                 self._table.add(flow, queue.bits_left(flow, now), now)
 
+    def _rate_limit(self, path: FlowPath, bottleneck: int) -> float:
+        """Return the common rate at which a flow on a bottleneck reaches its bound or fills another link [bit/s]."""
+        limit = path.ceiling
+        for link in path.links:
+            if link != bottleneck:
+                limit = min(limit, self._bandwidth[link] / len(self._flows_on[link]))
+        return limit
+
     def _queue_rate_limit(self, bottleneck: int) -> float:
-        """Return the common rate at which the flows on a bottleneck would saturate another link [bit/s]."""
-        links = {link for flow in self._flows_on[bottleneck] for link in flow.path.links if link != bottleneck}
-        return min([self._bandwidth[link] / len(self._flows_on[link]) for link in links], default=math.inf)
+        return min(self._rate_limit(flow.path, bottleneck) for flow in self._flows_on[bottleneck])
 
     def _try_queue(self, link: int, now: float) -> None:
         """Turn the flows on a link into a queue if possible; otherwise back off before the next attempt."""
         members = self._flows_on[link]
-        if self._queue_backoff or len(members) <= FEW_FLOWS:
+        if self._queue_backoff or len(members) < MIN_QUEUE:
             self._queue_backoff = max(0, self._queue_backoff - 1)
             return
         rate = self._bandwidth[link] / len(members)
-        limit = self._queue_rate_limit(link)
-        if rate * (1 - TIE_TOLERANCE) > limit or not self._can_form_queue(members):
+        if not self._can_form_queue(members) or rate * (1 - TIE_TOLERANCE) > (limit := self._queue_rate_limit(link)):
             # An attempt takes a pass over all members, so the pause grows with their number.
-            self._queue_backoff = len(members) // 8
+            self._queue_backoff = MIN_QUEUE + len(members) // 8
             return
         queue = BottleneckQueue(link, limit)
         self._queues[queue] = None
         for flow in members:
-            self._move_to_queue(flow, queue, now)
+            queue.enter(flow, self._table.bits_left(flow, now), now)
+            self._table.remove(flow)
+            flow.queue = queue
         queue.set_rate(rate, now)
 
     def _can_form_queue(self, flows: Collection[Flow]) -> bool:
         """Return whether flows have plain paths, and share no link with any other flow."""
-        nums = Counter(link for flow in flows for link in flow.path.links)
-        if any(num != len(self._flows_on[link]) for link, num in nums.items()):
+        if not all(flow.path.is_plain for flow in flows):
             return False
-        return all(flow.path.is_plain for flow in flows)
+        nums = Counter(link for flow in flows for link in flow.path.links)
+        return all(num == len(self._flows_on[link]) for link, num in nums.items())
 
 
-def _add_on_route(counters: list[float], flow: Flow, nbits: float) -> None:
-    for link in flow.path.route:
-        counters[link] += nbits
+_NEXT_FINISH: Final = attrgetter("next_finish")
+
+
+def _count_bits(path: FlowPath, nbits: float, carried: list[float], granted: list[float]) -> None:
+    """Add a flow's payload to `carried`, and its gross bits with the acknowledgements to `granted`."""
+    gross = nbits / path.goodput
+    if path.is_plain:
+        for link in path.route:
+            carried[link] += nbits
+            granted[link] += gross
+        return
+    for link in path.route:
+        carried[link] += nbits
+    for link, coefficient in zip(path.links, path.coefficients, strict=True):
+        granted[link] += coefficient * gross

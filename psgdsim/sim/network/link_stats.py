@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterable, Sequence
+from functools import partial
+from itertools import cycle
 from typing import Final, NamedTuple, Protocol
 
 import numpy as np
@@ -76,12 +79,11 @@ class BinnedUsage(NamedTuple):
 
     def rows(self, names: Sequence[str]) -> list[LinkBin]:
         """Return the time series of the first links, ordered by bin."""
-        edges, nbytes, used = (array.tolist() for array in self)
-        return [
-            LinkBin(start, end, name, int(size), fraction)
-            for start, end, sizes, fractions in zip(edges, edges[1:], nbytes, used, strict=False)
-            for name, size, fraction in zip(names, sizes, fractions, strict=False)
-        ]
+        starts, ends = (edges.repeat(len(names)).tolist() for edges in (self.edges[:-1], self.edges[1:]))
+        nbytes = map(int, self.nbytes[:, : len(names)].ravel().tolist())
+        used = self.utilisation[:, : len(names)].ravel().tolist()
+        fields = zip(starts, ends, cycle(names), nbytes, used, strict=False)
+        return list(map(partial(tuple.__new__, LinkBin), fields))  # faster than the named tuple's constructor
 
 
 class LinkSeries:
@@ -105,7 +107,7 @@ class LinkSeries:
         while time > self._width * self._num_bins:
             self._width *= 2
             self._readings = self._readings[1::2]  # readings are cumulative, so dropping one merges two bins
-        num_over = int(np.ceil(time / self._width)) - 1
+        num_over = math.ceil(time / self._width) - 1
         self._readings += [self._read(i * self._width) for i in range(len(self._readings) + 1, num_over + 1)]
         self.edge = (num_over + 1) * self._width
 
@@ -131,26 +133,20 @@ class LinkOccupancy:
         self._integral = [0.0] * num_links
         self._max = [0] * num_links
 
-    def enter(self, links: Iterable[int], now: float) -> None:
-        """Record that a message enters links; a link that is listed twice counts twice."""
-        self._change_count(1, links, now)
-
-    def leave(self, links: Iterable[int], now: float) -> None:
-        """Record that a message leaves the links that were passed to `enter`."""
-        self._change_count(-1, links, now)
-
-    def _change_count(self, change: int, links: Iterable[int], now: float) -> None:
+    def change(self, links: Iterable[int], num: int, now: float) -> None:
+        """Record that `num` messages enter links, or leave them if negative; a link listed twice counts twice."""
         for link in links:
-            num = self._num[link]
-            if num and now > self._since[link]:
-                self._integral[link] += num * (now - self._since[link])
-                self._max[link] = max(self._max[link], num)
+            before = self._num[link]
+            if before and now > self._since[link]:
+                self._integral[link] += before * (now - self._since[link])
+                if before > self._max[link]:  # noqa: PLR1730 - quicker than a call
+                    self._max[link] = before
             self._since[link] = now
-            self._num[link] = num + change
+            self._num[link] = before + num
 
     def mean_and_max(self, now: float) -> list[tuple[float, int]]:
         """Return each link's time-averaged and maximum number of messages up to `now`."""
-        self._change_count(0, range(len(self._num)), now)  # a change of 0 brings the integrals up to date
+        self.change(range(len(self._num)), 0, now)  # a change of 0 brings the integrals up to date
         if now > 0:
             return [(integral / now, peak) for integral, peak in zip(self._integral, self._max, strict=True)]
         return [(0.0, peak) for peak in self._max]
@@ -174,17 +170,14 @@ class LinkStats:
         self._occupancy = occupancy
         self._names = [link.name for link in network.topology.links[:num_links]]
         self.series = LinkSeries(self._total_counters, num_bins_for(num_links))
-        self._booked: dict[str, AnalyticTraffic] = {}  # the latest of each kind
-        self._earlier_totals = np.zeros((len(network.topology.links), 3))  # totals of earlier bookings
+        self._booked = np.zeros((len(network.topology.links), 3))  # the traffic that has bypassed the network
+        self._skipped: AnalyticTraffic | None = None  # that of the latest skipped steps, which may not be over
         self._peak_messages = np.zeros(len(network.topology.links), np.int64)  # booked messages at once
         self._training_reports: list[LinkReport] = []
 
     def book_traffic(self, traffic: AnalyticTraffic) -> None:
-        """Count traffic that bypasses the network; all previously booked traffic must have finished.
-
-        The traffic may start in the past and end in the future.
-        """
-        self._book("collective", traffic)
+        """Count traffic that has bypassed the network, and has ended."""
+        self._booked = self._booked + traffic.total
         self._peak_messages = np.maximum(self._peak_messages, traffic.peak_messages)
         self.series.amend(traffic.start, lambda time: traffic.counters_until(time)[:, :2])
 
@@ -199,16 +192,13 @@ class LinkStats:
 
     def book_uniform(self, traffic: Floats, start: float, end: float) -> None:
         """Count a difference of `totals` evenly from `start` to `end` [s]; all earlier such spans must have ended."""
-        self._book("skip", AnalyticTraffic(start, traffic, lambda now: traffic * np.interp(now, [start, end], [0, 1])))
-
-    def _book(self, kind: str, traffic: AnalyticTraffic) -> None:
-        if kind in self._booked:
-            self._earlier_totals += self._booked[kind].total
-        self._booked[kind] = traffic
+        if self._skipped is not None:
+            self._booked = self._booked + self._skipped.total
+        self._skipped = AnalyticTraffic(start, traffic, lambda now: traffic * np.interp(now, [start, end], [0, 1]))
 
     def _booked_counters(self, now: float) -> Floats:
         """Return the booked traffic of each link up to `now`: bits, busy seconds, and seconds with a message."""
-        return sum((traffic.counters_until(now) for traffic in self._booked.values()), self._earlier_totals)
+        return self._booked if self._skipped is None else self._booked + self._skipped.counters_until(now)
 
     def end_training(self, now: float) -> None:
         """Count only bytes from `now` on, so that the time in which stragglers catch up dilutes no mean."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final
+from typing import Any, Final
 
 import simpy
 
@@ -17,7 +17,6 @@ from psgdsim.sim.network.link_stats import LinkOccupancy
 from psgdsim.sim.network.max_min import Floats, Ints
 from psgdsim.sim.network.paths import FlowPath, MessageRemainder, PathFactory, hop_tree
 from psgdsim.sim.network.reply_turns import ReplyTurns
-from psgdsim.sim.network.server_links import ServerCarrier, ServerLinks
 from psgdsim.sim.network.slow_start import SlowStart
 from psgdsim.sim.network.store_and_forward import StoreAndForward
 from psgdsim.topologies.base import Topology
@@ -28,37 +27,39 @@ MAX_CACHED_PATHS: Final = 2**16
 _CARRIERS: dict[str, type[MessageCarrier]] = {"fluid": FluidCarrier, "fifo": StoreAndForward, "ideal": IdealCarrier}
 
 
-class DeliveryEvent(simpy.Event):
-    """The event that fires when a whole message has arrived at `receivers` (host indices).
+class Delivery(Flow, simpy.Event):
+    """A message's flow, as the event that fires when all of it has arrived at `receivers` (host indices).
 
-    `receivers` is empty if no host is charged CPU time for the message. `has_burst_left` says that `flow` lacks the
+    `receivers` is empty if no host is charged CPU time for the message. `has_burst_left` says that the flow lacks the
     last burst.
     """
 
-    def __init__(self, env: simpy.Environment, receivers: Sequence[int] = ()) -> None:
-        super().__init__(env)
+    has_burst_left = False
+    is_on_links = False  # or waits for them
+
+    def __init__(self, env: VirtualClock, path: FlowPath, nbits: float, receivers: Sequence[int] = ()) -> None:
+        self.env = env
+        self.callbacks = []
+        self.path = path
+        self.delay = path.delay
+        self.nbits = nbits
         self.receivers = receivers
-        self.flow: Flow | None = None
-        self.has_burst_left = False
-        self.is_cancelled = False
 
 
 class SimNetwork:
     """A network that carries messages between host indices. Sizes are in bytes and exclude the model's overhead.
 
-    `occupancy` tracks the number of messages on each link. `server_links` replaces the general model if messages
-    contend only on a server's links. `bandwidths` [bit/s] and `latencies` [s] are the links' current values, and
-    `num_changes` grows whenever one changes.
+    `occupancy` tracks the number of messages on each link. `bandwidths` [bit/s] and `latencies` [s] are the links'
+    current values, and `num_changes` grows whenever one changes.
     """
 
     def __init__(
         self,
-        env: simpy.Environment,
+        env: VirtualClock,
         topology: Topology,
         model: NetworkModel | None = None,
         *,
         occupancy: LinkOccupancy | None = None,
-        server_links: ServerLinks | None = None,
     ) -> None:
         self.topology = topology
         self.model = NetworkModel(tcp="none") if model is None else model
@@ -72,13 +73,7 @@ class SimNetwork:
         self._path_cache: dict[tuple[int, int], FlowPath] = {}  # by (src, dst) host
         self._has_hops = self.model.model == "fifo"
         occupancy = occupancy or LinkOccupancy(len(topology.links))
-        self._carrier: MessageCarrier
-        if server_links is not None:
-            assert isinstance(env, VirtualClock)
-            self._carrier = ServerCarrier(env, server_links, self._on_flow_arrival, occupancy)
-        else:
-            kind = _CARRIERS[self.model.model]
-            self._carrier = kind(env, self.bandwidths, self.latencies, self._on_flow_arrival, occupancy)
+        self._carrier = _CARRIERS[self.model.model](env, self.bandwidths, self.latencies, self._on_arrival, occupancy)
         self._header_bits = 8.0 * self.model.message_overhead.nbytes
         self._cpu_overhead = float(self.model.message_overhead.cpu)
         self._bursts = None if self.model.burst is None else BurstScheduler(self.model.burst, self.bandwidths)
@@ -88,28 +83,27 @@ class SimNetwork:
 
     def send(
         self, src: int, dst: int, nbytes: float, routes: Topology | None = None, turns: ReplyTurns | None = None
-    ) -> DeliveryEvent:
+    ) -> Delivery:
         """Send one message; the event fires when the whole message has arrived.
 
         `routes` has the same links as `topology`, but possibly different routes. `turns` are those of the sender.
         """
-        delivery = DeliveryEvent(self._env, (dst,))
         # Only the paths of the network's own routes are cached.
         path = self.path(src, dst) if routes is None else self._find_path(src, dst, routes)
-        wait = 0.0 if turns is None else turns.wait(path, 8.0 * nbytes + self._header_bits, self._env.now)
-        self._start_flow(delivery, path, nbytes, src, wait)
-        return delivery
+        delivery = Delivery(self._env, path, 8.0 * nbytes + self._header_bits, (dst,))
+        return self._start(delivery, src, 0.0 if turns is None else turns.wait(path, delivery.nbits, self._env.now))
 
     def nbits(self, nbytes: Ints) -> Floats:
         """Return the size on the links, including headers, of frames of `nbytes` bytes [bit]."""
         nbits: Floats = 8.0 * nbytes + self._header_bits
         return nbits
 
-    def send_remainder(self, src: int, dst: int, rest: MessageRemainder) -> DeliveryEvent:
+    def send_remainder(self, src: int, dst: int, rest: MessageRemainder) -> Delivery:
         """Carry the rest of a message that a collective has begun without the network."""
-        delivery = DeliveryEvent(self._env, (dst,))
-        path = self.path(src, dst)._replace(delay=rest.delay)
-        self._carrier.start(self._create_flow(delivery, path, rest.nbits))
+        delivery = Delivery(self._env, self.path(src, dst), rest.nbits, (dst,))
+        delivery.delay = rest.delay
+        self._claim_links(delivery)
+        self._carrier.start(delivery)
         return delivery
 
     def path(self, src: int, dst: int) -> FlowPath:
@@ -131,7 +125,7 @@ class SimNetwork:
             return path
         return path._replace(hops=hop_tree(routes))
 
-    def multicast(self, src: int, dsts: Sequence[int], nbytes: float, routes: Topology | None = None) -> DeliveryEvent:
+    def multicast(self, src: int, dsts: Sequence[int], nbytes: float, routes: Topology | None = None) -> Delivery:
         """Send one message to several hosts by native multicast: each link of the tree carries one copy.
 
         The message travels at the rate of the slowest branch, and the event fires when the last bit has reached the
@@ -141,18 +135,15 @@ class SimNetwork:
         branches = [topology.route(src, dst) for dst in dsts]
         latencies = [sum(self.latencies[link] for link in branch) for branch in branches]
         path = self._paths.path(topology.tree(src, dsts), latency=max(latencies, default=0.0))
-        delivery = DeliveryEvent(self._env, dsts)
-        self._start_flow(delivery, self._with_hops(path, branches), nbytes, src)
-        return delivery
+        nbits = 8.0 * nbytes + self._header_bits
+        return self._start(Delivery(self._env, self._with_hops(path, branches), nbits, dsts), src)
 
-    def send_over_links(self, links: Sequence[int], nbytes: float) -> DeliveryEvent:
+    def send_over_links(self, links: Sequence[int], nbytes: float) -> Delivery:
         """Send one message over an explicit list of links, without charging CPU time to any host."""
-        path = self._paths.path(links)
-        delivery = DeliveryEvent(self._env)
-        self._start_flow(delivery, self._with_hops(path, [links]), nbytes, None)
-        return delivery
+        path = self._with_hops(self._paths.path(links), [links])
+        return self._start(Delivery(self._env, path, 8.0 * nbytes + self._header_bits), None)
 
-    def cancel(self, delivery: DeliveryEvent) -> None:
+    def cancel(self, delivery: Delivery) -> None:
         """Remove a message from the network, so that the delivery event never fires.
 
         Nothing happens if the message has already arrived. The bits that links have carried stay counted.
@@ -160,48 +151,46 @@ class SimNetwork:
         if delivery.triggered or delivery.is_cancelled:
             return
         delivery.is_cancelled = True
-        if delivery.flow is not None:
-            self.claims.remove_message(delivery.flow.path.links)
-            self._carrier.cancel(delivery.flow)
+        if delivery.is_on_links:
+            self.claims.remove_message(delivery.path.links)
+            self._carrier.cancel(delivery)
 
-    def _create_flow(self, delivery: DeliveryEvent, path: FlowPath, nbits: float) -> Flow:
-        self.claims.add_message(path.links, self._env.now + path.delay)
-        delivery.flow = Flow(path, nbits, delivery)
-        return delivery.flow
-
-    def _start_flow(
-        self, delivery: DeliveryEvent, path: FlowPath, nbytes: float, src: int | None, wait: float = 0.0
-    ) -> None:
+    def _start(self, delivery: Delivery, src: int | None, wait: float = 0.0) -> Delivery:
         """Put a message on the network, once it has waited `wait` for its sender's turn [s]."""
-        nbits = 8.0 * nbytes + self._header_bits
+        now = self._env.now
         if self.slow_start is not None:
-            wait += self.slow_start.extra_delay(path, nbits, self._env.now + wait)
-        if wait:
-            path = path._replace(delay=path.delay + wait)
+            wait += self.slow_start.extra_delay(delivery.path, delivery.nbits, now + wait)
+        delivery.delay += wait
         until = self._reserve_cpu(src) if self._cpu_overhead and src is not None else None
-        if self._bursts is not None and path.route:
-            delivery.has_burst_left = nbits > self._bursts.nbits
+        if self._bursts is not None and delivery.path.route:
+            delivery.has_burst_left = delivery.nbits > self._bursts.nbits
             if delivery.has_burst_left:
-                nbits -= self._bursts.nbits
+                delivery.nbits -= self._bursts.nbits
             else:
-                path = path._replace(delay=path.delay + self._bursts.reserve_turn(path, nbits, until or self._env.now))
-        message = self._create_flow(delivery, path, nbits)
+                delivery.delay += self._bursts.reserve_turn(delivery.path, delivery.nbits, until or now)
+        self._claim_links(delivery)
         if until is None:
-            self._carrier.start(message)
-            return
+            self._carrier.start(delivery)
+        else:
+            self._env.call_after(until - now, self._leave_cpu, delivery)
+        return delivery
 
-        def leave(_: simpy.Event) -> None:
-            if not delivery.is_cancelled:
-                self._carrier.start(message)
+    def _claim_links(self, delivery: Delivery) -> None:
+        self.claims.add_message(delivery.path.links, self._env.now + delivery.delay)
+        delivery.is_on_links = True
 
-        self._env.timeout(until - self._env.now).callbacks.append(leave)
+    def _leave_cpu(self, delivery: Delivery) -> None:
+        if not delivery.is_cancelled:
+            self._carrier.start(delivery)
 
-    def _send_last_burst(self, delivery: DeliveryEvent, path: FlowPath) -> None:
+    def _send_last_burst(self, delivery: Delivery) -> None:
         assert self._bursts is not None
         delivery.has_burst_left = False
+        delivery.nbits = self._bursts.nbits
         # Bits enter the links after the latency, so they have left their sender that much earlier.
-        wait = self._bursts.reserve_turn(path, self._bursts.nbits, self._env.now - path.delay)
-        self._carrier.start(self._create_flow(delivery, path._replace(delay=wait), self._bursts.nbits))
+        delivery.delay = self._bursts.reserve_turn(delivery.path, delivery.nbits, self._env.now - delivery.delay)
+        self._claim_links(delivery)
+        self._carrier.start(delivery)
 
     def _reserve_cpu(self, host: int) -> float:
         """Queue one message's overhead on a host's CPU, and return the completion time."""
@@ -209,23 +198,16 @@ class SimNetwork:
         self._cpu_free_at[host] = until
         return until
 
-    def _on_flow_arrival(self, message: Flow) -> None:
-        delivery: DeliveryEvent = message.owner
-        delivery.flow = None  # break the reference cycle, so that neither waits for the garbage collector
-        self.claims.remove_message(message.path.links)
+    def _on_arrival(self, delivery: Any) -> None:
+        delivery.is_on_links = False
+        self.claims.remove_message(delivery.path.links)
         if delivery.has_burst_left:
-            self._send_last_burst(delivery, message.path)
-            return
-        if not (self._cpu_overhead and delivery.receivers):
+            self._send_last_burst(delivery)
+        elif self._cpu_overhead and delivery.receivers:
+            until = max(self._reserve_cpu(host) for host in delivery.receivers)
+            self._env.call_after(until - self._env.now, _hand_over, delivery)
+        else:
             delivery.succeed()
-            return
-
-        def hand_over(_: simpy.Event) -> None:
-            if not delivery.is_cancelled:
-                delivery.succeed()
-
-        until = max(self._reserve_cpu(host) for host in delivery.receivers)
-        self._env.timeout(until - self._env.now).callbacks.append(hand_over)
 
     # --- links ------------------------------------------------------------------------------------------------
 
@@ -249,3 +231,8 @@ class SimNetwork:
         `now` may be any time between the last event and the next, because rates are constant between events.
         """
         return self._carrier.usage(now)
+
+
+def _hand_over(delivery: Delivery) -> None:
+    if not delivery.is_cancelled:
+        delivery.succeed()

@@ -22,7 +22,7 @@ class FlowPath(NamedTuple):
         weights: coefficients / penalty.
         goodput: payload per bit of the granted rate.
         delay: the delay before the message enters the network [s].
-        is_plain: whether sharing needs no corrections: each link carries the message once, and the rate has no bound.
+        is_plain: whether the message gets an equal share: each of `links` carries it once, and it has no penalty.
         hops: the route as a tree of hops, for store and forward.
         is_tcp: whether a TCP model applies to the message.
     """
@@ -147,7 +147,7 @@ class PathFactory:
             weights=tuple(coefficient / penalty for coefficient in load.values()),
             goodput=tcp.goodput,
             delay=latency * tcp.latency_factor,
-            is_plain=False,
+            is_plain=penalty == 1.0 and tuple(load) == route and set(load.values()) <= {1.0},
             is_tcp=True,
         )
 
@@ -169,5 +169,7 @@ def plain_path(route: tuple[int, ...], latency: float = 0.0) -> FlowPath:
 
 def uncontended_rate(path: FlowPath, bandwidth: Sequence[float]) -> float:
     """Return the rate granted to a message without competing traffic [bit/s]; infinite without a limit."""
+    if path.is_plain:
+        return min(path.ceiling, *map(bandwidth.__getitem__, path.links), math.inf)
     levels = (bandwidth[link] / weight for link, weight in zip(path.links, path.weights, strict=True))
     return min(path.ceiling, *levels, math.inf) / path.penalty

@@ -27,11 +27,8 @@ class ProcessorSharing(Generic[Key]):
         self._since = 0.0
         self._carried = 0.0  # the virtual time at `_since`
         self._ends: dict[Key, float] = {}  # the virtual finish time of each message
-        self._heap: list[tuple[float, int, Key]] = []  # the same, plus stale entries of removed messages
+        self._heap: list[tuple[float, int, Key]] = []
         self._order = 0  # breaks ties in the heap, so that keys are never compared
-
-    def __len__(self) -> int:
-        return len(self._ends)
 
     def enter(self, key: Key, nbits: float, now: float) -> None:
         """Add a message of `nbits` bits; the caller must then call `set_rate`."""
@@ -44,10 +41,6 @@ class ProcessorSharing(Generic[Key]):
         end = self._carried + nbits
         self._ends[key] = end
         heappush(self._heap, (end, self._order, key))
-
-    def leave(self, key: Key) -> None:
-        """Remove a message, finished or not; the caller must then call `set_rate` if any remain."""
-        del self._ends[key]
 
     def finish(self) -> Key:
         """Remove the message that finishes at `next_finish` and return its key; then call `set_rate`."""
@@ -63,9 +56,6 @@ class ProcessorSharing(Generic[Key]):
         rate = min(rate, UNLIMITED_RATE)
         self.rate = rate
         heap = self._heap
-        ends = self._ends
-        while heap and heap[0][2] not in ends:  # `leave` does not remove a message's entry
-            heappop(heap)
         if not heap or rate == 0:
             self.next_finish = math.inf
             return

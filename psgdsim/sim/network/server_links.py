@@ -12,10 +12,6 @@ import numpy as np
 
 from psgdsim.core.network_model import NetworkModel
 from psgdsim.scenario.experiment import Experiment
-from psgdsim.sim.clock import VirtualClock
-from psgdsim.sim.network.carriers import FlowCarrier, OnArrival
-from psgdsim.sim.network.flow_table import Flow
-from psgdsim.sim.network.link_stats import LinkOccupancy
 from psgdsim.sim.network.max_min import Floats, Ints
 from psgdsim.sim.network.paths import FlowPath, PathFactory
 from psgdsim.sim.network.processor_sharing import ProcessorSharing
@@ -141,61 +137,3 @@ class ServerLinks:
             nbits[direction.private] = by_worker[:, None]
             nbits[direction.common] = by_worker.sum()
         return np.stack([nbits, nbits / self.up.paths[0].goodput / self._bandwidth], 1)
-
-
-class ServerCarrier(FlowCarrier):
-    """The equivalent of `FluidCarrier`, with exactly the floating-point arithmetic of `ServerNetwork`.
-
-    The order in which workers arrive can depend on the last bit of a time, and the rest of the run depends on that
-    order.
-    """
-
-    def __init__(self, env: VirtualClock, links: ServerLinks, on_arrival: OnArrival, occupancy: LinkOccupancy) -> None:
-        super().__init__(env, (), (), on_arrival, occupancy)
-        self._clock = env
-        self._links = links
-        self._link_and_worker = {
-            path.route: (way.link, worker) for way in (links.up, links.down) for worker, path in enumerate(way.paths)
-        }
-        self._in_flight: dict[SharedLink, dict[int, Flow]] = {links.up.link: {}, links.down.link: {}}
-        self._wake_times = dict.fromkeys(self._in_flight, math.inf)  # the time of each link's next wake-up
-
-    def _admit(self, message: Flow) -> None:
-        link, worker = self._link_and_worker[message.path.route]
-        self._deliver_finished(link)  # a message that finishes at this instant leaves before the new one enters
-        self.occupancy.enter(message.path.route, self.env.now)
-        self._in_flight[link][worker] = message
-        link.enter(worker, message.nbits, self.env.now)
-        self._schedule_wake(link)
-
-    def _schedule_wake(self, link: SharedLink) -> None:
-        """Schedule a wake-up for the current estimate of the next finish time."""
-        time = link.next_finish
-        if time < self._wake_times[link]:
-            self._wake_times[link] = time
-            self._clock.call_at(time, lambda: self._wake(link, time))
-
-    def _wake(self, link: SharedLink, time: float) -> None:
-        if self._wake_times[link] == time:  # otherwise an earlier wake-up has replaced this one
-            self._wake_times[link] = math.inf
-            self._deliver_finished(link)
-            self._schedule_wake(link)
-
-    def _deliver_finished(self, link: SharedLink) -> None:
-        """Deliver the messages that have finished by now."""
-        while link.next_finish <= self.env.now:
-            message = self._in_flight[link].pop(link.finish())
-            self.occupancy.leave(message.path.route, self.env.now)
-            self.on_arrival(message)
-
-    def cancel(self, message: Flow) -> None:
-        """Not supported: runs that can lose messages use `FluidCarrier`."""
-        raise NotImplementedError
-
-    def set_bandwidth(self, link: int, bandwidth: float) -> None:
-        """Not supported: runs with link changes use `FluidCarrier`."""
-        raise NotImplementedError
-
-    def usage(self, now: float) -> Floats:
-        """As in `MessageCarrier`."""
-        return self._links.counters(now)

@@ -69,12 +69,12 @@ class ServerNetwork:
                 return self._finish(self._down), False
             routes, waiting = (self._up, self._pushes) if time == push_entry else (self._down, self._replies)
             _, worker, nbits = waiting.popleft()
-            self._occupancy.enter(routes.paths[worker].route, time)
+            self._occupancy.change(routes.paths[worker].route, 1, time)
             routes.link.enter(worker, nbits, time)
 
     def _finish(self, routes: ServerRoutes) -> int:
         worker = routes.link.finish()
-        self._occupancy.leave(routes.paths[worker].route, self.now)
+        self._occupancy.change(routes.paths[worker].route, -1, self.now)
         return worker
 
     def carry_all(self, starts: Floats, nbytes: int, *, is_push: bool) -> Floats:

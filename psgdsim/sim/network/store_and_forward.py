@@ -41,7 +41,7 @@ class _LinkQueue:
     def enqueue(self, copy: _MessageAtHop) -> None:
         """Append a message to the queue."""
         self._waiting.append(copy)
-        self._occupancy.enter(self._links, self._env.now)
+        self._occupancy.change(self._links, 1, self._env.now)
         if len(self._waiting) == 1:
             self._transmit_next()
 
@@ -70,7 +70,7 @@ class _LinkQueue:
         self._timer = None
         self._count_carried(self._bits_left)
         copy = self._waiting.popleft()
-        self._occupancy.leave(self._links, self._env.now)
+        self._occupancy.change(self._links, -1, self._env.now)
         self._transmit_next()
         self._carrier.forward(copy)
 
@@ -116,7 +116,7 @@ class _LinkQueue:
         if is_first:
             self._count_carried(self._bits_since_change(self._env.now))
         self._waiting = remaining
-        self._occupancy.leave(num * self._links, self._env.now)
+        self._occupancy.change(self._links, -num, self._env.now)
         if is_first:
             self._timer = None
             self._transmit_next()
@@ -134,7 +134,7 @@ class StoreAndForward(MessageCarrier):
         """Queue a message at the first link of each branch of the route."""
         self._num_unreached[message] = len([hop for hop in message.path.hops if not hop.next_hops])
         if not message.path.hops:  # it crosses no link, so no queue would deliver it
-            self.env.timeout(message.path.delay, message).callbacks.append(lambda timer: self._finish(timer.value))
+            self.env.call_after(message.delay, self._finish, message)
         for i, hop in enumerate(message.path.hops):
             if hop.is_first:
                 self._queues[hop.link].enqueue(_MessageAtHop(message, i))
@@ -142,10 +142,9 @@ class StoreAndForward(MessageCarrier):
     def forward(self, copy: _MessageAtHop) -> None:
         """Propagate a message that has left a link to the next links."""
         hop = copy.message.path.hops[copy.hop]
-        self.env.timeout(self.latency[hop.link], copy).callbacks.append(self._on_propagated)
+        self.env.call_after(self.latency[hop.link], self._on_propagated, copy)
 
-    def _on_propagated(self, timer: simpy.Event) -> None:
-        copy: _MessageAtHop = timer.value  # type: ignore[assignment]
+    def _on_propagated(self, copy: _MessageAtHop) -> None:
         message = copy.message
         if message.is_cancelled:
             return

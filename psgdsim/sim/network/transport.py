@@ -9,15 +9,16 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Protocol
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, Protocol
 
 import simpy
 
 from psgdsim.base.errors import PeerLost
 from psgdsim.core.node import Message
 from psgdsim.core.trace import RankLog
-from psgdsim.sim.network.network import DeliveryEvent, SimNetwork
+from psgdsim.sim.clock import VirtualClock
+from psgdsim.sim.network.network import Delivery, SimNetwork
 from psgdsim.sim.network.paths import MessageRemainder
 from psgdsim.sim.network.reply_turns import ReplyTurns
 from psgdsim.sim.network.virtual_links import RELAY
@@ -41,8 +42,8 @@ class InFlightMessage:
     start: float
     event: simpy.Event
     is_group: bool = False
-    delivery: DeliveryEvent | None = None
-    copies_to: list[int] = field(default_factory=list)  # the ranks that get a copy once it has reached the relay
+    delivery: Delivery | None = None
+    copies_to: Sequence[int] = ()  # the ranks that get a copy once it has reached the relay
     is_over: bool = False
 
 
@@ -69,7 +70,7 @@ class SimTransport:
 
     def __init__(
         self,
-        env: simpy.Environment,
+        env: VirtualClock,
         network: SimNetwork,
         nodes: Sequence[TransportEndpoint],
         deliver: Callable[[int, Message], None],
@@ -94,8 +95,7 @@ class SimTransport:
 
     def send(self, src: int, dst: int, message: Message, nbytes: int) -> simpy.Event:
         """Send a message to one rank; the event fires on arrival."""
-        cause = self.lost_peers(src).get(dst)
-        if cause is not None:
+        if self.lost and (cause := self.lost_peers(src).get(dst)) is not None:
             raise PeerLost(src, dst, cause)
         start = self._nodes[src].host
         end = self._nodes[dst].host
@@ -111,18 +111,19 @@ class SimTransport:
         delivery = self._network.send_remainder(self._nodes[message.src].host, self._nodes[dst].host, rest)
         return self._track_delivery(delivery, dst, message, nbytes)
 
-    def _track_delivery(self, delivery: DeliveryEvent, dst: int, message: Message, nbytes: int) -> simpy.Event:
+    def _track_delivery(self, delivery: Delivery, dst: int, message: Message, nbytes: int) -> simpy.Event:
         """Track a message that starts at once; the transfer reuses the network's event, to save an event."""
-        transfer = InFlightMessage(message.src, [dst], message, nbytes, self._env.now, delivery)
-        transfer.delivery = delivery
+        transfer = InFlightMessage(message.src, [dst], message, nbytes, self._env.now, delivery, False, delivery)
         self._register(transfer)
-
-        def arrive(event: simpy.Event) -> None:
-            if event.ok:  # `_cancel` fails the event if the receiver is lost
-                self._deliver_transfer(transfer)
-
-        delivery.callbacks.append(arrive)
+        delivery.owner = transfer
+        delivery.callbacks.append(self._on_delivery)
         return delivery
+
+    def _on_delivery(self, delivery: Any) -> None:
+        transfer = delivery.owner
+        delivery.owner = None  # break the reference cycle, so that neither waits for the garbage collector
+        if not transfer.is_over:  # `_cancel` fails the event if the receiver is lost
+            self._deliver_transfer(transfer)
 
     def multicast(self, src: int, dsts: Sequence[int], message: Message, nbytes: int) -> simpy.Event:
         """Send a message to several ranks at once; the event fires when the sender is done."""
@@ -136,10 +137,10 @@ class SimTransport:
         route = self._routing_topology(transfer, (RELAY,)).relay_route(self._nodes[src].host, True)
         return self._start_transfer(transfer, lambda: self._network.send_over_links(route, nbytes), (RELAY,))
 
-    def _multicast_starter(self, transfer: InFlightMessage) -> Callable[[], DeliveryEvent]:
+    def _multicast_starter(self, transfer: InFlightMessage) -> Callable[[], Delivery]:
         """Return a function that starts a native multicast to the receivers that remain at call time."""
 
-        def begin() -> DeliveryEvent:
+        def begin() -> Delivery:
             hosts = [self._nodes[dst].host for dst in transfer.dsts]
             topology = self._routing_topology(transfer, transfer.dsts)
             return self._network.multicast(self._nodes[transfer.src].host, hosts, transfer.nbytes, topology)
@@ -160,7 +161,7 @@ class SimTransport:
         self._start_transfer(copy, lambda: self._network.send_over_links(route, nbytes), (dst,))
 
     def _start_transfer(
-        self, transfer: InFlightMessage, begin: Callable[[], DeliveryEvent], ends: Sequence[int]
+        self, transfer: InFlightMessage, begin: Callable[[], Delivery], ends: Sequence[int]
     ) -> simpy.Event:
         """Put a message on the network after any extra delay."""
         self._register(transfer)
@@ -171,7 +172,7 @@ class SimTransport:
         self._start_after(delay, transfer, begin)
         return transfer.event
 
-    def _start_after(self, delay: float, transfer: InFlightMessage, begin: Callable[[], DeliveryEvent]) -> None:
+    def _start_after(self, delay: float, transfer: InFlightMessage, begin: Callable[[], Delivery]) -> None:
         def start() -> None:
             if transfer.is_over:  # it was cancelled during the delay
                 return
@@ -180,7 +181,7 @@ class SimTransport:
             delivery.callbacks.append(lambda _: self._finish_transfer(transfer, delivery))
 
         if delay > 0:
-            self._env.timeout(delay).callbacks.append(lambda _: start())
+            self._env.call_after(delay, lambda _: start(), None)
         else:
             start()
 
@@ -191,7 +192,7 @@ class SimTransport:
         for dst in transfer.dsts:
             self._nodes[dst].log.enter("transfer")
 
-    def _finish_transfer(self, transfer: InFlightMessage, delivery: DeliveryEvent) -> None:
+    def _finish_transfer(self, transfer: InFlightMessage, delivery: Delivery) -> None:
         if transfer.delivery is not delivery or transfer.is_over:  # it was sent again, or cancelled
             return
         self._deliver_transfer(transfer)
@@ -204,9 +205,10 @@ class SimTransport:
         del self._in_flight[transfer]
         message = transfer.message
         for dst in transfer.dsts:
-            node = self._nodes[dst]
-            node.log.leave("transfer")
-            node.log.add_event("receive", message.tag, transfer.start, peer=message.src, nbytes=transfer.nbytes)
+            log = self._nodes[dst].log
+            log.leave("transfer")
+            if log.max_events:
+                log.add_event("receive", message.tag, transfer.start, peer=message.src, nbytes=transfer.nbytes)
             self._deliver(dst, message)
 
     def _cancel(self, transfer: InFlightMessage, error: PeerLost | None) -> None:
@@ -235,7 +237,7 @@ class SimTransport:
             if transfer.src == rank and not transfer.event.triggered:
                 self._cancel(transfer, None)
             elif rank in transfer.copies_to:
-                transfer.copies_to.remove(rank)
+                transfer.copies_to = [dst for dst in transfer.copies_to if dst != rank]
             elif rank in transfer.dsts:
                 self._drop_receiver(transfer, rank, cause)
         for node in self._nodes:

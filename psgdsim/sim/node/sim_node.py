@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine, Mapping, Sequence
+import types
+from collections.abc import Coroutine, Generator, Mapping, Sequence
 from typing import Any
 
-from psgdsim.base.errors import PeerLost, ProgramError
+import simpy
+
+from psgdsim.base.errors import PeerLost, ProgramError, RecvTimeout
 from psgdsim.base.types import Array, Params, Payload, PyTree
 from psgdsim.core import wire
 from psgdsim.core.columns import Activity
@@ -35,6 +38,8 @@ class SimNode(RankProcess):
         self._run = run
         self._transport = run.cluster.transport
         self._values = run.values_of(self)
+        self._num_ranks = run.experiment.num_ranks
+        self._is_first_counting = rank == run.experiment.counting_ranks[0]
         nbytes = run.experiment.network.send_buffer
         self._buffers = None if nbytes is None else SendBuffers(nbytes)
 
@@ -44,31 +49,42 @@ class SimNode(RankProcess):
         """Run the kernel now, and wait for the kernel's duration on the simulated machine."""
         if self.thaw is not None:
             await self.sleep_until(self.thaw)
-        start = self.now
-        result = call_kernel(self._run, self._values, kernel, arguments, self.log)
+        start = self._env.now
+        log = self.log
+        result = call_kernel(self._run, self._values, kernel, arguments, log)
         activity: Activity = "encode" if kernel.kind == "codec" else "compute"
         # Even a kernel that takes no time waits for its turn.
-        if not kernel.is_concurrent and not (self.processor.is_idle and self.times.is_free(kernel)):
-            await self._occupy_cpu(activity, self.times.timer(kernel, arguments, result))
-        self.log.count_kernel(kernel, arguments)
-        self.log.add_event(activity, kernel.name, start)
+        if not kernel.is_concurrent and (self.processor.running is not None or not self.times.is_free(kernel)):
+            await self._occupy_cpu(activity, kernel, arguments, result)
+        if kernel.rows is not None or kernel.is_postprocessing:
+            log.count_kernel(kernel, arguments)
+        if log.max_events:
+            log.add_event(activity, kernel.name, start)
         return result
 
     async def iterate(self, kernel: Kernel, num: int, carry: PyTree, *arguments: Any) -> Any:
         """Simulate each iteration's time, but compute all values in the last, so a cancelled call costs less."""
         arguments = (carry, 0, num, *arguments)
-        timer = self.times.timer(kernel, arguments, None)
         for _ in range(num - 1):
-            start = self.now
-            await self._occupy_cpu("compute", timer)
+            start = self._env.now
+            await self._occupy_cpu("compute", kernel, arguments, None)
             self.log.count_kernel(kernel, arguments)
             self.log.add_event("compute", kernel.name, start)
         return await self.compute(kernel, *arguments)
 
-    async def _occupy_cpu(self, activity: Activity, timer: Callable[[float], float]) -> None:
+    @types.coroutine
+    def _occupy_cpu(
+        self, activity: Activity, kernel: Kernel, arguments: tuple[Any, ...], result: PyTree
+    ) -> Generator[simpy.Event, Any, None]:
+        done = self.processor.submit(kernel, arguments, result)
+        if done is None:
+            return
         self.log.enter(activity)
         try:
-            await self.processor.run(timer)
+            yield done
+        except GeneratorExit:
+            self.processor.cancel(done)
+            raise
         finally:
             self.log.leave(activity)
 
@@ -83,22 +99,24 @@ class SimNode(RankProcess):
         if self.thaw is not None:
             await self.sleep_until(self.thaw)
         self._check_peer(dst)
-        start = self.now
+        log = self.log
+        start = self._env.now
         nbytes = self._count_sent(payload, tag, sizes)
         message = Message(self.rank, tag, snapshot(payload))
         if self._buffers is not None and (earlier := self._buffers.pending_arrival(dst)) is not None:
-            with self.log.during("transfer"):
+            with log.during("transfer"):
                 await wait(earlier)
             start = self.now
         arrived = self._transport.send(self.rank, dst, message, nbytes)
-        self._run.nodes[dst].mailbox.expect(message, "send")
+        self._run.nodes[dst].mailbox.sends[self.rank].append(message)
         if self._buffers is None or not self._buffers.try_buffer(dst, nbytes, arrived):
-            self.log.enter("transfer")
+            log.enter("transfer")
             try:
                 await wait(arrived)
             finally:
-                self.log.leave("transfer")
-        self.log.add_event("send", tag, start, peer=dst, nbytes=nbytes)
+                log.leave("transfer")
+        if log.max_events:
+            log.add_event("send", tag, start, peer=dst, nbytes=nbytes)
 
     async def multicast(self, dsts: Sequence[int], payload: Payload, *, tag: str) -> None:
         """Send one payload to several ranks, at the cost that the topology says."""
@@ -118,7 +136,7 @@ class SimNode(RankProcess):
         taken = self._transport.multicast(self.rank, dsts, message, nbytes)
         for dst in dict.fromkeys(dsts):
             if dst not in self._transport.lost_peers(self.rank):
-                self._run.nodes[dst].mailbox.expect(message, "multicast", is_shared=True)
+                self._run.nodes[dst].mailbox.multicasts[self.rank].append(message)
         with self.log.during("transfer"):
             await wait(taken)
         self.log.add_event("send", tag, start, nbytes=nbytes)
@@ -135,24 +153,30 @@ class SimNode(RankProcess):
         return self._run.sizes.measure(payload)
 
     def _check_peer(self, dst: int) -> None:
-        last = self.world_size + self.num_servers - 1
-        if dst == self.rank or not 0 <= dst <= last:
+        if dst == self.rank or not 0 <= dst < self._num_ranks:
             raise ProgramError(
-                f"rank {self.rank} cannot send to rank {dst}: expected a different rank from 0 to {last}"
+                f"rank {self.rank} cannot send to rank {dst}: expected a different rank from 0 to {self._num_ranks - 1}"
             )
 
     async def recv(self, src: int | None = ANY, *, tag: str, timeout: float | None = None) -> Message:
         """Return a message that has arrived, or wait for one."""
-        if src is ANY and (loss := self.mailbox.take_loss(tag)) is not None:
+        mailbox = self.mailbox
+        if src is ANY and (loss := mailbox.take_loss(tag)) is not None:
             raise PeerLost(self.rank, *loss)
-        message = self.mailbox.take(src, tag)
+        message = mailbox.take(src, tag)
         if message is None:
-            self._check_alive(src)
-            self.log.enter("wait")
+            if self._transport.lost:
+                self._check_alive(src)
+            receive = mailbox.begin_receive(src, tag, timeout)
             try:
-                message = await self.mailbox.wait_for_message(src, tag, timeout)
+                message = await wait(receive)
+            except GeneratorExit:
+                mailbox.pass_on_loss(receive)
+                raise
             finally:
-                self.log.leave("wait")
+                mailbox.cancel(receive)
+            if message is None:
+                raise RecvTimeout(self.rank, "any rank" if src is ANY else src, tag, timeout or 0.0)
         self.log.note_sender(message.src)
         return message
 
@@ -181,9 +205,9 @@ class SimNode(RankProcess):
         """Return a collective as one event for the whole group, if an exact model exists."""
         return self._run.meetings.shortcut(self, exchange, value, tag)
 
-    async def gather(self, *coroutines: Coroutine[Any, Any, Any]) -> list[Any]:
+    def gather(self, *coroutines: Coroutine[Any, Any, Any]) -> Coroutine[Any, Any, list[Any]]:
         """Run coroutines at the same time."""
-        return await gather(self._env, coroutines)
+        return gather(self._env, coroutines)
 
     def spawn(self, coroutine: Coroutine[Any, Any, Any]) -> Job:
         """Start a concurrent coroutine; an error that is never awaited ends the run."""
@@ -216,11 +240,11 @@ class SimNode(RankProcess):
     async def checkpoint(self, step: int, models: Sequence[Params], state: PyTree = None) -> bool:
         """End a step, and wait at a barrier if the schedule has one."""
         run = self._run
-        if self.rank == run.experiment.counting_ranks[0]:
+        if self._is_first_counting:
             wait_for_values(models)  # if they fail, the run saves those of the step before
-        start = self.now
+        start = self._env.now
         nbytes = await run.saving.write(self, step, state)
-        has_paused = self.now > start
+        has_paused = self._env.now > start
         self._close_step(step)
         self.models = models
         if nbytes is not None:
@@ -255,7 +279,7 @@ class SimNode(RankProcess):
         self._run.faults.begin_step(self.rank, step + 1)
 
     def _close_step(self, step: int, moment: RankLogSnapshot | None = None) -> None:
-        if self.is_restarted:
+        if self.incarnation > 1:
             self.log.record_columns({"incarnation": self.incarnation})
         self.log.close_step(step, moment)
         self.processor.end_step()

@@ -16,8 +16,13 @@ import simpy
 
 from psgdsim.base.errors import Interrupted, ProgramError
 
+# ruff: noqa: SLF001 - SimPy's properties would be a call each
+
 MAX_CLOSE_ATTEMPTS: Final = 100
 """The number of awaits in `finally` blocks that are aborted before a coroutine counts as uncancellable."""
+
+_START: Final = simpy.Environment().event().succeed()
+"""The event with which each coroutine begins."""
 
 
 @types.coroutine
@@ -34,8 +39,7 @@ class CoroutineRunner:
     """
 
     __slots__ = (
-        "_awaited_event",
-        "_callback",
+        "_awaited",
         "_coroutine",
         "_env",
         "_must_cancel",
@@ -44,7 +48,7 @@ class CoroutineRunner:
         "is_cancelled",
         "is_done",
         "result",
-    )  # fmt: skip
+    )
 
     def __init__(
         self, env: simpy.Environment, coroutine: Coroutine[Any, Any, Any], on_end: Callable[[CoroutineRunner], None]
@@ -52,32 +56,26 @@ class CoroutineRunner:
         self._env = env
         self._coroutine = coroutine
         self._on_end = on_end
-        self._callback: Callable[[simpy.Event], None] = self._resume
-        self._awaited_event: simpy.Event | None = None
         self.result: Any = None
         self.error: BaseException | None = None
         self.is_done = False
         self.is_cancelled = False
         self._must_cancel = False
-        self._step(coroutine.send, None)
+        self._resume(_START)
 
     def _resume(self, event: simpy.Event) -> None:
+        """Advance the coroutine with the outcome of an event, until it awaits another."""
         if self.is_done:  # cancelled by another coroutine that the same event woke first
             event.defused = True
             return
-        self._awaited_event = None
-        if event.ok:
-            self._step(self._coroutine.send, event.value)
-        else:
-            event.defused = True
-            self._step(self._coroutine.throw, event.value)
-
-    def _step(self, advance: Callable[[Any], Any], value: Any) -> None:
-        """Advance the coroutine until it awaits an event that has not fired."""
         try:
-            event = advance(value)
-            while not isinstance(event, simpy.Event):
-                event = self._coroutine.throw(self._foreign_await_error(event))
+            if event._ok:
+                awaited = self._coroutine.send(event._value)
+            else:
+                event.defused = True
+                awaited = self._coroutine.throw(event._value)
+            while not isinstance(awaited, simpy.Event):
+                awaited = self._coroutine.throw(self._foreign_await_error(awaited))
         except StopIteration as stop:
             self._end(stop.value, None)
         except (Exception, Interrupted) as error:  # any exception from a program becomes its outcome
@@ -85,18 +83,18 @@ class CoroutineRunner:
         else:
             if self._must_cancel:
                 self._cancel_now()
-            else:
-                self._wait_for(event)
+                return
+            if awaited.callbacks is None:
+                awaited = self._repeat(awaited)
+            self._awaited = awaited
+            awaited.callbacks.append(self._resume)
 
-    def _wait_for(self, event: simpy.Event) -> None:
-        if event.callbacks is None:
-            # It has fired already: resume now, after the events that are already due.
-            self._awaited_event = self._env.timeout(0)
-            self._callback = lambda _: self._resume(event)
-        else:
-            self._awaited_event = event
-            self._callback = self._resume
-        self._awaited_event.callbacks.append(self._callback)
+    def _repeat(self, event: simpy.Event) -> simpy.Event:
+        """Return an event with the outcome of one that has fired, which comes after the events that are due."""
+        repeated = self._env.event()
+        repeated.trigger(event)
+        repeated.defused = True
+        return repeated
 
     def _end(self, result: Any, error: BaseException | None) -> None:
         self.result = result
@@ -104,7 +102,8 @@ class CoroutineRunner:
         self.is_done = True
         on_end = self._on_end
         # Break reference cycles, so that the coroutine's objects are freed without the garbage collector.
-        del self._on_end, self._callback, self._coroutine
+        del self._on_end, self._coroutine
+        self._awaited = _START
         on_end(self)
 
     def result_or_raise(self) -> Any:
@@ -125,8 +124,8 @@ class CoroutineRunner:
         if coroutine.cr_running:  # it is cancelling itself or its parent
             self._must_cancel = True
             return
-        if self._awaited_event is not None and self._awaited_event.callbacks is not None:
-            self._awaited_event.callbacks.remove(self._callback)
+        if self._awaited.callbacks is not None:
+            self._awaited.callbacks.remove(self._resume)
         self._cancel_now()
 
     def _cancel_now(self) -> None:
@@ -181,8 +180,9 @@ async def gather(env: simpy.Environment, coroutines: Sequence[Coroutine[Any, Any
         if coroutines:
             await wait(finished)
     finally:
-        for job in jobs:
-            job.cancel()
+        if left:
+            for job in jobs:
+                job.cancel()
     return [job.result_or_raise() for job in jobs]
 
 
@@ -201,7 +201,8 @@ class SimJob:
     ) -> None:
         self._siblings = siblings
         self._fail = fail
-        self._ended = env.event()
+        self._env = env
+        self._ended: simpy.Event | None = None  # most jobs are never awaited
         self._num_waiters = 0
         self._unhandled_error: BaseException | None = None
         siblings[self] = None
@@ -214,8 +215,10 @@ class SimJob:
     def _on_end(self, runner: CoroutineRunner) -> None:
         self._siblings.pop(self, None)
         self._unhandled_error = runner.error
-        self._ended.succeed()
-        self._report_unhandled()
+        if self._ended is not None:
+            self._ended.succeed()
+        if runner.error is not None:
+            self._report_unhandled()
 
     def _report_unhandled(self) -> None:
         """Report the job's error if no coroutine awaits the job, so that the error is never lost."""
@@ -231,6 +234,7 @@ class SimJob:
         self._num_waiters += 1
         try:
             if not self._runner.is_done:
+                self._ended = self._ended or self._env.event()
                 await wait(self._ended)
             self._unhandled_error = None
         finally:

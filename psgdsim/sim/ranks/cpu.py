@@ -4,115 +4,107 @@ from __future__ import annotations
 
 import math
 from collections import deque
-from collections.abc import Callable
+from typing import Any
 
-import simpy
+from psgdsim.base.types import PyTree
+from psgdsim.core.node import Kernel
+from psgdsim.sim.clock import ImmediateEvent, VirtualClock
+from psgdsim.sim.ranks.kernel_times import KernelTimes
 
-from psgdsim.sim.clock import ImmediateEvent
-from psgdsim.sim.ranks.coroutines import wait
+_Call = tuple[ImmediateEvent, Kernel, tuple[Any, ...], PyTree]
+"""The event of a computation's end, and the kernel with its arguments and result."""
 
 
 class SimCpu:
     """A CPU that runs computations in FIFO order.
 
     Attributes:
+        running: the event of the running computation's end; None if the CPU is idle.
         slowdown: the ratio of a computation's actual duration to the duration at full speed.
         durations: the full-speed durations of the computations begun in the current step [s].
         previous_durations: the same for the previous step.
     """
 
-    def __init__(self, env: simpy.Environment) -> None:
+    def __init__(self, env: VirtualClock, times: KernelTimes) -> None:
         self._env = env
-        self._queue: deque[tuple[Callable[[float], float], ImmediateEvent]] = deque()
+        self._times = times
+        self._queue: deque[_Call] = deque()
+        self.running: ImmediateEvent | None = None
         self.slowdown = 1.0
         self.durations: list[float] = []
         self.previous_durations: list[float] = []
         self._seconds_left = 0.0  # of the running computation, at full speed [s]
         self._since = 0.0  # when that much was left [s]
-        self._timer: simpy.Event | None = None
-        self._done: ImmediateEvent | None = None
-
-    @property
-    def is_idle(self) -> bool:
-        """Whether nothing is being computed."""
-        return self._done is None
+        self._alarm = 0  # the number of the only alarm that is still valid
 
     def end_step(self) -> None:
         """Attribute further computations to the next step."""
         self.previous_durations = self.durations
         self.durations = []
 
-    async def run(self, seconds: Callable[[float], float]) -> None:
-        """Run one computation; if the caller is cancelled, the computation is dropped and the next begins.
-
-        `seconds` maps the computation's start time to the duration at full speed [s].
-        """
+    def submit(self, kernel: Kernel, arguments: tuple[Any, ...], result: PyTree) -> ImmediateEvent | None:
+        """Begin or queue a computation, and return the event of its end; None if it has taken no time."""
         done = ImmediateEvent(self._env)
-        if self._done is not None:
-            self._queue.append((seconds, done))
-        elif not self._begin_compute(seconds, done):
-            return
-        try:
-            await wait(done)
-        except GeneratorExit:
-            self._cancel(done)
-            raise
+        if self.running is not None:
+            self._queue.append((done, kernel, arguments, result))
+        elif not self._begin(done, kernel, arguments, result):
+            return None
+        return done
 
-    def _cancel(self, done: ImmediateEvent) -> None:
-        if self._done is done:
-            self._start_next()
+    def cancel(self, done: ImmediateEvent) -> None:
+        """Drop a computation, and begin the next if it was running."""
+        if self.running is done:
+            self._begin_next()
         else:
-            self._queue = deque(entry for entry in self._queue if entry[1] is not done)
+            self._queue = deque(call for call in self._queue if call[0] is not done)
 
-    def _begin_compute(self, seconds: Callable[[float], float], done: ImmediateEvent) -> bool:
+    def _begin(self, done: ImmediateEvent, kernel: Kernel, arguments: tuple[Any, ...], result: PyTree) -> bool:
         """Begin a computation; return False if it takes no time."""
-        now = float(self._env.now)
-        self._seconds_left = seconds(now)
-        self._since = now
-        self.durations.append(self._seconds_left)
-        if self._seconds_left == 0:
+        now = self._env.now
+        seconds = self._times.duration(kernel, arguments, result, now)
+        self.durations.append(seconds)
+        if seconds == 0:
             return False
-        self._done = done
-        self._set_timer()
+        self.running = done
+        self._seconds_left = seconds
+        self._since = now
+        self._set_alarm()
         return True
 
-    def _set_timer(self) -> None:
-        if self.slowdown == math.inf:
-            self._timer = None
-            return
-        self._timer = self._env.timeout(self._seconds_left * self.slowdown)
-        self._timer.callbacks.append(self._end_compute)
+    def _set_alarm(self) -> None:
+        self._alarm += 1
+        if self.slowdown < math.inf:
+            self._env.call_after(self._seconds_left * self.slowdown, self._end, self._alarm)
 
-    def _end_compute(self, timer: simpy.Event) -> None:
-        done = self._done
-        # SimPy cannot cancel a timer, so one that was replaced or given up still fires.
-        if timer is not self._timer or done is None:
+    def _end(self, alarm: int) -> None:
+        done = self.running
+        if alarm != self._alarm or done is None:  # SimPy cannot cancel an alarm that was replaced or given up
             return
-        self._start_next()
+        self.running = None
+        if self._queue:
+            self._begin_next()
         done.fire()
 
-    def _start_next(self) -> None:
-        """Start the computation that has waited longest."""
-        self._done = None
-        self._timer = None
-        while self._queue and self._done is None:
-            seconds, done = self._queue.popleft()
-            if not self._begin_compute(seconds, done):
-                done.succeed()  # not at once: others are still to begin
+    def _begin_next(self) -> None:
+        """Begin the computation that has waited longest."""
+        self.running = None
+        while self._queue and self.running is None:
+            call = self._queue.popleft()
+            if not self._begin(*call):
+                call[0].succeed()  # not at once: others are still to begin
 
     def slow_down(self, factor: float) -> None:
         """Make running and future computations take `factor` times as long; infinity halts the CPU."""
-        if self._done is not None:
-            now = float(self._env.now)
+        if self.running is not None:
+            now = self._env.now
             self._seconds_left = max(0.0, self._seconds_left - (now - self._since) / self.slowdown)
             self._since = now
         self.slowdown = factor
-        if self._done is not None:
-            self._set_timer()
+        if self.running is not None:
+            self._set_alarm()
 
     def stop(self) -> None:
         """Drop all computations without firing the completion events."""
         self._queue.clear()
         self.durations = []
-        self._done = None
-        self._timer = None
+        self.running = None

@@ -53,7 +53,7 @@ class RankProcess(Node):
         self.fate = ""
         self.host = cluster.topology.host_of(rank)
         self.times = KernelTimes(experiment, cluster.topology, rank)
-        self.processor = SimCpu(env)
+        self.processor = SimCpu(env, self.times)
         self.mailbox = OrderedInbox(env, rank)
         self.jobs: dict[SimJob, None] = {}
         self.thaw: simpy.Event | None = None
@@ -76,7 +76,7 @@ class RankProcess(Node):
         """Whether the rank is blocked until a message arrives or the other ranks reach a barrier."""
         if self._num_alarms or self.mailbox.has_timeouts:
             return False
-        return self.log.is_only_waiting
+        return self.log.is_only_waiting or (self.log.is_at_rest and bool(self.mailbox.waiters))
 
     async def sleep_until(self, alarm: simpy.Event) -> None:
         """Wait for an event that comes without any other rank, so that the wait is never part of a deadlock."""

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import pytest
-import simpy
 from builders.fault_cases import simulate
 from instruments.link_usage import link_usage
 
 from psgdsim.core.network_model import NetworkModel
+from psgdsim.sim.clock import VirtualClock
 from psgdsim.sim.network.network import SimNetwork
 from psgdsim.topologies import star
 
@@ -18,7 +18,7 @@ class Run:
     """A star of two hosts with 1000 B/s each way; what is sent before virtual time begins."""
 
     def __init__(self):
-        self.env = simpy.Environment()
+        self.env = VirtualClock()
         self.network = SimNetwork(self.env, star(bandwidth=8e3, latency=0.0).build(2), NetworkModel(model="ideal"))
         self.ends = []
 

@@ -30,7 +30,7 @@ def kernel_times(codec_rate=None):
 
 
 def seconds(times, kernel, *arguments, result=None):
-    return times.timer(kernel, arguments, result)(0.0)
+    return times.duration(kernel, arguments, result, 0.0)
 
 
 def test_kernels_of_one_computation_share_one_draw():

@@ -5,11 +5,11 @@ from __future__ import annotations
 import math
 
 import pytest
-import simpy
 from instruments.link_usage import LinkUsage, link_usage
 
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.core.network_model import NetworkModel
+from psgdsim.sim.clock import VirtualClock
 from psgdsim.sim.network.flow_table import Flow
 from psgdsim.sim.network.flows import simulate_flows
 from psgdsim.sim.network.fluid import FluidLinks
@@ -24,7 +24,7 @@ class Run:
     """A star of four hosts with 1000 B/s each way, and when messages arrived in it."""
 
     def __init__(self, model=None, latency=0.0, **settings):
-        self.env = simpy.Environment()
+        self.env = VirtualClock()
         topology = star(bandwidth=8e3, latency=latency, multicast="native").build(4)
         self.network = SimNetwork(
             self.env, topology, NetworkModel(model=model or "fluid", **{"tcp": "none"} | settings)
@@ -164,7 +164,7 @@ def test_latency_applies_to_messages_that_start_after_its_change():
 
 
 def test_acknowledgements_and_headers_keep_links_busy_but_are_no_payload():
-    env = simpy.Environment()
+    env = VirtualClock()
     tcp = {"bandwidth_factor": 0.5, "cross_traffic": 0.1}
     network = SimNetwork(env, star(bandwidth=8e3, latency=0.0).build(2), NetworkModel(tcp=tcp))
     network.send(0, 1, 1000)
@@ -215,7 +215,7 @@ def test_a_flow_that_follows_many_has_a_rate_of_its_own():
         links.add(flow, 0.0)
     links.update_rates(0.0)
     for flow in flows:
-        links.end(flow, 10.0)
+        links.cancel(flow, 10.0)
     one, other = (Flow(plain_path((0, 1 + i)), 4.0) for i in range(2))
     links.add(one, 10.0)
     links.add(other, 10.0)

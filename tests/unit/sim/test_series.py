@@ -6,10 +6,10 @@ import math
 
 import numpy as np
 import pytest
-import simpy
 from instruments.link_usage import link_usage
 
 from psgdsim.core.network_model import NetworkModel
+from psgdsim.sim.clock import VirtualClock
 from psgdsim.sim.network.flow_table import Flow
 from psgdsim.sim.network.link_stats import LinkOccupancy, LinkSeries, num_bins_for
 from psgdsim.sim.network.network import SimNetwork
@@ -24,7 +24,7 @@ class Run:
     """A star of three hosts with 1000 B/s each way, its series and the messages on its links."""
 
     def __init__(self, model="fluid", num_bins=256, latency=0.0):
-        self.env = simpy.Environment()
+        self.env = VirtualClock()
         topology = star(bandwidth=8e3, latency=latency).build(3)
         self.occupancy = LinkOccupancy(len(topology.links))
         self.network = SimNetwork(self.env, topology, NetworkModel(model=model, tcp="none"), occupancy=self.occupancy)
@@ -182,7 +182,7 @@ def test_a_message_that_is_given_up_waits_no_longer():
 
 def test_all_copies_of_a_message_that_is_given_up_leave_a_queue():
     """Two branches of a multicast meet on link 2, from 1 s until the message is given up at 2 s."""
-    env, occupancy = simpy.Environment(), LinkOccupancy(3)
+    env, occupancy = VirtualClock(), LinkOccupancy(3)
     bandwidth, latency = [8e3, 8e3, 1.0], [0.0, 0.0, 0.0]
     carrier = StoreAndForward(env, bandwidth, latency, lambda _: None, occupancy)
     path = PathFactory(bandwidth, latency).path([0, 1, 2])._replace(hops=hop_tree([[0, 2], [1, 2]]))
@@ -196,9 +196,9 @@ def test_all_copies_of_a_message_that_is_given_up_leave_a_queue():
 
 def test_occupancy_ignores_zero_duration_peaks():
     occupancy = LinkOccupancy(2)
-    occupancy.enter([0, 1], 1.0)
-    occupancy.enter([0], 2.0)
-    occupancy.leave([0], 2.0)
-    occupancy.leave([0, 1], 3.0)
+    occupancy.change([0, 1], 1, 1.0)
+    occupancy.change([0], 1, 2.0)
+    occupancy.change([0], -1, 2.0)
+    occupancy.change([0, 1], -1, 3.0)
     assert occupancy.mean_and_max(4.0) == [(0.5, 1), (0.5, 1)]
     assert LinkOccupancy(1).mean_and_max(0.0) == [(0.0, 0)]
