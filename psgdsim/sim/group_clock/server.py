@@ -115,7 +115,7 @@ class GroupServerNode(LockStepNode):
             return result
         if kernel.rows is not None:
             raise EngineNotApplicable("strategy (its server computes gradients)")
-        if seconds := self._kernel_times.timer(kernel, arguments, result)(self._now):
+        if seconds := self._kernel_times.duration(kernel, arguments, result, self._now):
             call = TimedCall.of_kernel(kernel, seconds)
             if self._calls_per_push is None:
                 self._log_spans(self._run_calls([call], np.array([self._now])))
