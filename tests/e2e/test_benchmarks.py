@@ -65,6 +65,11 @@ def notices(text):
     assert "'status': 'completed', 'steps': 3000, 'lost_steps': 0" in text
 
 
+def small_runs(results):
+    assert [row["runs"] for row in results["study"]] == [6]
+    assert [row["method"] for row in results["methods"]] == ["ssp"]
+
+
 def engines(rows):
     assert [row["engines"][0] for row in rows] == ["vectorized", "vectorized", "event-driven"]
     for row in rows:
@@ -229,6 +234,7 @@ TINY = {
     "script_cost.py": ("perceptron --steps 1 --turns 1", script_cost),
     "script_fidelity.py": ("--kinds ddp --networks wan --turns 1 --steps 1 --width 8 --rows 4", script_fidelity),
     "script_steps.py": ("--rows 1", script_steps),
+    "small_runs/run.py": ("study methods --workers 2 --gradients 40 --rates 2 --seeds 1 --only ssp", small_runs),
     "small_models.py": (
         f"{shlex.quote(__file__)} --widths 4 --steps 4 --seeds 1 --moves 1 --methods 'DiLoCo 0.5' 'PowerSGD 1/4'",
         small_models,
