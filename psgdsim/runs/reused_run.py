@@ -1,10 +1,11 @@
-"""Reuse of a finished run within a sweep: either the first steps, or all values by retiming.
+"""Reuse of a finished run within a sweep: the first steps, all values by retiming, or the clock.
 
 Sweeps, sweep workers and `execute` pass a `ReusedRun` and a `TaskCache` along as opaque objects.
 """
 
 from __future__ import annotations
 
+import hashlib
 import json
 from collections.abc import Mapping
 from dataclasses import replace
@@ -23,6 +24,7 @@ from psgdsim.scenario.reading import script_files
 from psgdsim.scenario.schema import TIME_KEYS
 
 if TYPE_CHECKING:
+    from psgdsim.sim.other_rates import KeptRun
     from psgdsim.sim.values.shapes import ShapeBackend
 
 
@@ -32,22 +34,28 @@ class ReusedRun(NamedTuple):
     Attributes:
         source: the folder of a run with the same values; or, for a run with checkpoints, with the same first steps.
         may_skip: as in `retime`.
+        clock: the `clock_key` that the run shares with others of the sweep; empty if there are none.
     """
 
     source: Path | None = None
     may_skip: bool = False
+    clock: str = ""
 
     def document(self) -> dict[str, Any]:
         """Return the fields as JSON data, for a process that may have another working directory."""
         source = None if self.source is None else str(self.source.resolve())
-        return {"source": source, "may_skip": self.may_skip}
+        return {"source": source, "may_skip": self.may_skip, "clock": self.clock}
 
     @classmethod
     def from_document(cls, document: Mapping[str, Any] | None) -> ReusedRun:
         """Parse the result of `document`; None means that no run is reused."""
-        if document is None or document["source"] is None:
+        if document is None:
             return cls()
-        return cls(Path(document["source"]), document["may_skip"])
+        return cls(document["source"] and Path(document["source"]), document["may_skip"], document["clock"])
+
+    def kept_run(self, experiment: Experiment, cache: TaskCache | None) -> KeptRun | None:
+        """Return the place where this worker keeps the run for other learning rates; None if there are none."""
+        return None if cache is None else cache.kept_run(experiment.scenario, is_wanted=bool(self.clock))
 
     def retimed_outcome(self, experiment: Experiment, journal: RunJournal, cache: TaskCache | None) -> Outcome | None:
         """Return an experiment's outcome with the values of `source`; None if the values must be computed."""
@@ -62,7 +70,7 @@ class ReusedRun(NamedTuple):
 
 
 class TaskCache:
-    """The task of a sweep worker's previous retimed run; loading and tracing take longer than retiming.
+    """What a sweep's worker keeps of its previous run: the tape, or the task, whose loading takes longer than retiming.
 
     Attributes:
         opened_files: the files of all of the worker's runs, because the user's code may cache what it has read.
@@ -71,6 +79,15 @@ class TaskCache:
     def __init__(self) -> None:
         self.opened_files = OpenedFiles()
         self._cached: _CachedTask | None = None
+        self._kept: dict[str, KeptRun] = {}
+
+    def kept_run(self, scenario: Scenario, *, is_wanted: bool) -> KeptRun | None:
+        """Return the run kept for a built scenario's clock, which may have been measured; forget any other."""
+        from psgdsim.sim.other_rates import KeptRun
+
+        key = clock_key(scenario.model_dump(mode="json"))
+        self._kept = {key: self._kept.get(key) or KeptRun()} if is_wanted else {}
+        return self._kept.get(key)
 
     def experiment(self, scenario: Scenario, source: Path | None, clock: Clock) -> Experiment | None:
         """Return an experiment with the cached task if the values match; otherwise clear the cache."""
@@ -101,6 +118,12 @@ class _CachedTask(NamedTuple):
     source: Path
     experiment: Experiment
     shapes: ShapeBackend
+
+
+def clock_key(settings: Mapping[str, Any]) -> str:
+    """Return a hash of a whole scenario, given as plain data, that leaves out the learning rate."""
+    optimizer = {**(settings.get("optimizer") or {}), "learning_rate": None}
+    return hashlib.sha256(json.dumps({**settings, "optimizer": optimizer}).encode()).hexdigest()
 
 
 def untimed_settings(scenario: Scenario) -> dict[str, Any]:

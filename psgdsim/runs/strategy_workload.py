@@ -261,7 +261,8 @@ def _simulate(run: ActiveRun) -> Outcome:
     run.live.enter_stage("compiling and simulating")
     with run.experiment.seeded_programs():
         shared = SharedStateCheck(run.experiment)
-        outcome = run_sim(run.experiment, run.progress, run.live)
+        kept = run.start.reused_run.kept_run(run.experiment, run.start.cache)
+        outcome = run_sim(run.experiment, run.progress, run.live, kept)
         outcome.warnings += with_code("shared-variable", shared.warnings())
     return outcome
 

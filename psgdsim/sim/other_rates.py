@@ -19,7 +19,7 @@ from psgdsim.sim.values.tape.recording import Mark, Recording, TapedRun
 from psgdsim.sim.values.tracing import trace_kernel
 from psgdsim.strategies.symmetric import has_built_in_programs
 
-MAX_ROWS: Final = 2**18
+MAX_ROWS: Final = 2**17
 """The most steps, over all ranks, of a run that is kept for other rates; each takes about 2 kB until the next run."""
 
 

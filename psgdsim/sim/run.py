@@ -40,6 +40,7 @@ from psgdsim.sim.other_rates import KeptRun
 from psgdsim.sim.recovery.resuming import (
     has_different_calls,
     has_different_timing,
+    is_taped_checkpoint,
     is_vectorized_checkpoint,
     no_replay_reason,
     previous_end_steps,
@@ -185,6 +186,8 @@ def _train(
         experiment = _start_again(experiment, journal)
     check_engine_memory(experiment, "event-driven")
     tape = create_tape(experiment) if error is None and _repays_compilation(experiment) else None
+    if tape is not None and experiment.resumed is not None and not is_taped_checkpoint(experiment.resumed):
+        logger.info("the run continues on a tape, which may round otherwise than the steps before")
     outcome = _run_event_driven(experiment, progress, journal, tape=tape, on_start=on_start)
     if tape is not None and isinstance(outcome.error, CodecError):
         outcome = _run_event_driven(_start_again(experiment, journal), progress, journal, on_start=on_start)

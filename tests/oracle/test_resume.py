@@ -130,6 +130,7 @@ def test_saving_does_not_change_the_engine(name: str, engine: str, tmp_path: Pat
     steps = FEW_GRADIENTS // SCENARIO["world_size"] + 1
     saving = {"checkpoint": {"every": "100 steps", "keep": 10}, "evaluate": {"every": None}, "trace": "steps"}
     scenario = {**SCENARIO, **CHANGES[name], **saving, "codec_rate": None, "max_steps": steps}
+    scenario["optimizer"] = {"kind": "sgd", "learning_rate": 0.02}  # a run that diverges would magnify the rounding
     unsaved = psgdsim.run(scenario | {"checkpoint": None}, out=tmp_path / "unsaved")
     saved = psgdsim.run(scenario, out=tmp_path / "saved")
     for run in saved, psgdsim.resume(interrupted(saved.folder, 200)):
@@ -140,8 +141,7 @@ def test_saving_does_not_change_the_engine(name: str, engine: str, tmp_path: Pat
     assert extended.summary["engine"] == "event-driven"
     assert extended.summary["time_s"] == pytest.approx(unsaved.summary["time_s"], rel=1e-9)
     assert extended.summary["final"]["train_loss"] == pytest.approx(unsaved.summary["final"]["train_loss"], rel=1e-2)
-    is_said = "a faster one may round otherwise" in (extended.folder / "log.txt").read_text(encoding="utf-8")
-    assert is_said is (engine == "vectorized")
+    assert "may round otherwise" in (extended.folder / "log.txt").read_text(encoding="utf-8")
 
 
 @pytest.mark.parametrize("unsaid", [{}, UNSAID], ids=["plain", "a value that is not in the state"])

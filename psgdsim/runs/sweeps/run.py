@@ -58,7 +58,7 @@ from psgdsim.runs.sweeps.table import (
     write_left_out,
     write_planned,
 )
-from psgdsim.runs.sweeps.value_sharing import ValueSharingScheduler, group_by_values
+from psgdsim.runs.sweeps.value_sharing import ValueSharingScheduler, group_jobs
 from psgdsim.runs.sweeps.workers import SweepWorker, run_all
 from psgdsim.scenario.cluster.hosts import HostsFile
 from psgdsim.scenario.names import file_stem
@@ -266,7 +266,7 @@ def _run_missing(
     say = logger.debug if is_quiet else logger.info
     show = logger.debug if is_quiet else log_progress
     # A new run takes neither values nor first steps from an outdated one, or it would pass them off as new.
-    missing = group_by_values(
+    missing = group_jobs(
         job.with_source(None) if job.reused_run.source in old else job for job in jobs if job.name not in reused
     )
     if others := [

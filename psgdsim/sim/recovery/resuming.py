@@ -23,6 +23,7 @@ from psgdsim.sim.recovery.row_archive import RowArchive
 from psgdsim.sim.values import ValueBackend
 from psgdsim.sim.values.parallel import ParallelBackend
 from psgdsim.sim.values.shapes import ShapeBackend
+from psgdsim.sim.values.tape.backend import TapeBackend
 from psgdsim.sim.values.vectorized import VectorizedBackend
 
 CALLS_VERSION: Final = 3
@@ -39,6 +40,14 @@ _TIME_LIMIT_KEY: Final = "max_time"
 
 _NO_REPLAY_KEY: Final = "obstacle"
 """The key of `ResumableBackend.no_replay_reason` in a checkpoint."""
+
+_TAPE_KEY: Final = "tape"
+"""Whether every rank's program has run on a tape until the checkpoint."""
+
+
+def is_taped_checkpoint(saved: RunState) -> bool:
+    """Return whether the event-driven engine has computed a checkpoint's values on a tape."""
+    return bool(saved.ranks[0].get(_TAPE_KEY))
 
 
 def no_replay_reason(saved: RunState) -> str:
@@ -206,7 +215,7 @@ class ResumeManager:
         ranks: dict[int, dict[str, Any]] = {log.rank: {"num_replaced": log.num_replaced} for log in self._logs}
         for rank, values in self._backends.items():
             ranks[rank] |= values.state()
-        ranks[0] |= self.archive.state()
+        ranks[0] |= self.archive.state() | {_TAPE_KEY: isinstance(self._values, TapeBackend)}
         self.save(step, ranks, evals())
 
     def is_due(self, step: int, *, is_end: bool) -> bool:

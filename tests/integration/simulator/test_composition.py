@@ -99,7 +99,7 @@ def test_a_gradient_code_computes_each_block_once_and_decodes_in_parts(code, mon
     ("strategy", "fault", "is_slow"),
     [
         ({"kind": "all_reduce", "on_peer_loss": "drop"}, {"kind": "crash"}, True),
-        ({"kind": "parameter_server", "sync": "async"}, {"kind": "slow", "factor": 2}, True),
+        ({"kind": "parameter_server", "sync": "async"}, {"kind": "slow", "factor": 2}, False),
         ({"kind": "all_reduce"}, {"kind": "slow", "factor": 2}, False),
         ({"kind": "ad_psgd"}, {"kind": "slow", "factor": 2}, False),
     ],

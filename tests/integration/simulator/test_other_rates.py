@@ -5,6 +5,8 @@ from __future__ import annotations
 import pytest
 from builders.scenarios import small_scenario
 
+import psgdsim
+from psgdsim.runs.sweeps import session
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 from psgdsim.sim import run as engines
@@ -19,6 +21,7 @@ SPEC = small_scenario(
     strategy={"kind": "asgd"}, optimizer={"kind": "momentum", "learning_rate": 0.1},
 )  # fmt: skip
 TOP_K = {"kind": "error_feedback", "codec": {"kind": "top_k", "ratio": 0.25}}
+UNTIMED = {"wall_s": None, "compile_s": None}
 REPEATED = {
     "asynchronous server": {"codec": TOP_K},
     "mean of single workers": {"strategy": {"kind": "ad_psgd"}},
@@ -80,3 +83,16 @@ def test_a_rate_that_diverges_gets_its_own_error():
     experiment = at_rate(changes, 3e38)
     assert kept.repeat(experiment, None) is None
     assert "has NaN or infinity" in str(run_sim(experiment, kept=kept).error)
+
+
+def test_a_sweep_simulates_each_clock_once_and_its_runs_are_those_of_single_calls(tmp_path, monkeypatch):
+    clocks, simulate = [], engines.Simulation.run
+    monkeypatch.setattr(engines.Simulation, "run", lambda self: clocks.append(self) or simulate(self))
+    monkeypatch.setattr(session.SweepSession, "_needs_this_process", lambda *_: True)
+    swept = psgdsim.sweep(SPEC, {"optimizer.learning_rate": [0.1, 0.02, 0.3]}, seeds=2, out=tmp_path / "sweep")
+    assert (len(swept.runs), len(clocks)) == (6, 2)
+    for number, run in enumerate(swept.runs):
+        alone = psgdsim.run(run.folder / "scenario.yaml", out=tmp_path / str(number))
+        assert alone.summary | UNTIMED == run.summary | UNTIMED
+        for name in ("steps.csv", "evals.csv", "links.csv", "params.npz"):
+            assert (run.folder / name).read_bytes() == (alone.folder / name).read_bytes(), name

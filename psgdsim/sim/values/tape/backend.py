@@ -175,7 +175,7 @@ class TapeBackend:
         """Start to compute all calls so far."""
         if not self._code:
             return
-        if self._new_operations:
+        if len(self._new_operations) > 1 or not self._players:
             self._add_player()
         stretch = Stretch(bytes(self._code), self._parts)
         self._code.clear()
@@ -192,7 +192,7 @@ class TapeBackend:
         longest = max(operation.num_words for operation in operations)
         code_words = 2 * max(STRETCH_WORDS, 1 << longest.bit_length())
         self._players.append(_Player(compile_player(operations), list(consts), code_words))
-        self._new_operations = []
+        self._new_operations = [(LOAD, ())]  # XLA would compile a lone operation in another way than a branch
 
     def play_stretch(self, stretch: Stretch, rate: float) -> None:
         """Execute instructions on the memory as it is now."""

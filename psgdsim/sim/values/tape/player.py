@@ -35,6 +35,9 @@ RATE_ADDRESS: Final = 0
 
 MAX_CACHED_PLAYERS: Final = 32
 
+_COMPILER_OPTIONS: Final = {"xla_backend_optimization_level": 3}
+"""XLA's default. With jax's switch for quick compilation, an operation's last bits would depend on the other ones."""
+
 
 class Input(NamedTuple):
     """An input of an operation; `is_held` says that it is in the memory, and not in the instruction."""
@@ -123,7 +126,7 @@ def compile_player(operations: tuple[Operation, ...]) -> Callable[..., Array]:
         scratch = jnp.zeros(max(LARGE_CHUNK, int((small_words + large_words).max())), np.uint32)
         return jax.lax.while_loop(lambda carry: carry[0] < stop, step, (np.uint32(0), memory, scratch))[1]
 
-    return jax.jit(play, donate_argnums=0)
+    return jax.jit(play, donate_argnums=0, compiler_options=_COMPILER_OPTIONS)
 
 
 def _execute(
