@@ -89,6 +89,8 @@ def traced_seconds(kernel: Kernel, arguments: tuple[Any, ...], device: Accelerat
         num, single = kernel.function.single_calls(*arguments)
         seconds = traced_seconds(kernel.function.kernel, single, device, is_static=is_static)
         return None if seconds is None else num * seconds
+    if isinstance(kernel.function, TimedFunction) and not kernel.function.is_traceable:
+        return None
     cache = _TIME_CACHE.setdefault(kernel, {})
     if len(cache) > MAX_CACHED_SHAPES:
         cache.clear()
