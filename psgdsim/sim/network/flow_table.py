@@ -189,7 +189,7 @@ class FlowTable:
             weights = np.fromiter(itertools.chain.from_iterable(path.weights for path in paths), float, len(rows))
             crossings = [path.weights if path.is_plain else map(path.route.count, path.links) for path in paths]
             added = rows, links, weights, np.fromiter(itertools.chain.from_iterable(crossings), float, len(rows))
-            self._matrix = _FlowLinkMatrix(*map(np.concatenate, zip(self._matrix, added, strict=True)))
+            self._matrix = _FlowLinkMatrix._make(map(np.concatenate, zip(self._matrix, added, strict=True)))
         self._num_listed = len(self._flows)
         return self._matrix
 

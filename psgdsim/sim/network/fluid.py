@@ -15,6 +15,7 @@ import math
 from collections import Counter
 from collections.abc import Collection, Iterable, Sequence
 from heapq import heapify, heappop, heappush
+from itertools import chain
 from operator import attrgetter
 from typing import Final
 
@@ -194,10 +195,11 @@ class FluidLinks:
         """
         carried, granted = list(self._carried), list(self._granted)
         has_large_table = len(self._table) > FEW_FLOWS
-        queued = (self._flows_on[queue.link] for queue in self._queues)
-        for flows in (self._lone, *queued) if has_large_table else (self._flows,):
-            for flow in flows:
-                _count_bits(flow.path, self._carried_bits(flow, now), carried, granted)
+        single: Iterable[Flow] = self._flows
+        if has_large_table:
+            single = chain(self._lone, *(self._flows_on[queue.link] for queue in self._queues))
+        for flow in single:
+            _count_bits(flow.path, self._carried_bits(flow, now), carried, granted)
         usage = np.array([carried, granted])
         if has_large_table:
             usage += self._table.progress(len(carried), now)
@@ -221,7 +223,7 @@ class FluidLinks:
     def update_rates(self, now: float) -> None:
         """Recompute the rates on the links that have changed since the last call."""
         # Since its change, a link may have been emptied, and then got flows that have their rates.
-        changed = [link for link in self.changed if (flows := self._flows_on[link]) and next(iter(flows)).row >= 0]
+        changed = [link for link in self.changed if (users := self._flows_on[link]) and next(iter(users)).row >= 0]
         self.changed = {}
         if not changed:
             return

@@ -1,4 +1,4 @@
-"""The messages on `ServerLinks`, in a loop that needs no events of SimPy."""
+"""The messages on `ServerLinks`, for the group clock, in a loop that needs no events of SimPy."""
 
 from __future__ import annotations
 
@@ -10,7 +10,6 @@ import numpy as np
 
 from psgdsim.sim.network.link_stats import LinkOccupancy, LinkStats
 from psgdsim.sim.network.max_min import Floats
-from psgdsim.sim.network.reply_turns import ReplyTurns
 from psgdsim.sim.network.server_links import ServerLinks, ServerRoutes
 from psgdsim.sim.network.slow_start import SlowStart
 
@@ -18,36 +17,32 @@ from psgdsim.sim.network.slow_start import SlowStart
 class ServerNetwork:
     """The pushes to a server and its replies; a worker has at most one of each in flight.
 
-    Among simultaneous events, arrivals come before entries, and pushes before replies. `turns` are the server's.
+    Among simultaneous events, arrivals come before entries, and pushes before replies.
 
     Attributes:
         now: the time up to which all events have been processed [s].
     """
 
-    def __init__(self, links: ServerLinks, turns: ReplyTurns | None = None) -> None:
+    def __init__(self, links: ServerLinks) -> None:
         num_links = len(links.topology.links)
         self.now = 0.0
         self._occupancy = LinkOccupancy(num_links)
         self.link_stats = LinkStats(links, self._occupancy, num_links)
         self._overhead = links.model.message_overhead.nbytes
         self._slow_start = SlowStart.for_tcp(links.model.tcp_model, [link.bandwidth for link in links.topology.links])
-        self._turns = turns
         self._up = links.up
         self._down = links.down
         # (time of entering the links, worker, bits); the messages of a direction enter in order, so they need no heap.
         self._pushes: deque[tuple[float, int, float]] = deque()
         self._replies: deque[tuple[float, int, float]] = deque()
 
-    def send(self, worker: int, nbytes: int, *, is_push: bool) -> None:
+    def _send(self, worker: int, nbytes: int, *, is_push: bool) -> None:
         """Send a frame from a worker to the server, or back, without a slow start."""
         routes, waiting = (self._up, self._pushes) if is_push else (self._down, self._replies)
         nbits = 8.0 * (nbytes + self._overhead)
-        delay = routes.delay
-        if self._turns is not None and not is_push:
-            delay += self._turns.wait(routes.paths[worker], nbits, self.now)
-        waiting.append((self.now + delay, worker, nbits))
+        waiting.append((self.now + routes.delay, worker, nbits))
 
-    def next_arrival(self, until: float) -> tuple[int, bool] | None:
+    def _next_arrival(self, until: float) -> tuple[int, bool] | None:
         """Advance to the next arrival, and return its worker and whether it is a push; stop at `until` [s]."""
         while True:
             push_arrival = self._up.link.next_finish
@@ -85,12 +80,12 @@ class ServerNetwork:
             starts = starts + self._slow_start.extra_delays(paths, np.full(len(paths), nbytes + self._overhead), starts)
 
         def deliver_until(time: float) -> None:
-            while arrival := self.next_arrival(time):
+            while arrival := self._next_arrival(time):
                 arrivals[arrival[0]] = self.now
 
         for start, worker in sorted(zip(starts.tolist(), itertools.count())):
             if start > self.now:
                 deliver_until(start)
-            self.send(worker, nbytes, is_push=is_push)
+            self._send(worker, nbytes, is_push=is_push)
         deliver_until(math.inf)
         return arrivals

@@ -15,7 +15,7 @@ from psgdsim.sim.clock import ImmediateEvent, VirtualClock
 class SimReceive(ImmediateEvent, PendingReceive):
     """A pending receive, as the event that brings the message; or None, if the receive's time is up."""
 
-    wake = ImmediateEvent.fire  # type: ignore[assignment]
+    wake = ImmediateEvent.fire
 
     def __init__(self, env: VirtualClock, src: int | None, tag: str, timeout: float | None) -> None:
         self.env = env

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable
+from itertools import repeat
 from typing import Any, Final, Generic, TypeVar
 
 import numpy as np
@@ -19,7 +20,7 @@ Result = TypeVar("Result")
 
 
 class ShapeCache(Generic[Result]):
-    """The results of a function of trees that reads no numbers; a result of None is not kept."""
+    """The results of a function of trees that reads no numbers."""
 
     def __init__(self, function: Callable[[PyTree], Result]) -> None:
         from jax.tree_util import default_registry
@@ -31,19 +32,18 @@ class ShapeCache(Generic[Result]):
     def measure(self, tree: PyTree) -> Result:
         """Return the function's result."""
         leaves, structure = self._flatten(tree)
-        key: list[Any] = [structure]
-        for leaf in leaves:
-            if isinstance(leaf, Value):
-                key.append(leaf.code)
-            elif type(leaf) in _NUMBERS:
-                key.append(type(leaf))
-            elif isinstance(leaf, np.ndarray | np.generic):
-                key.append((type(leaf), leaf.shape, leaf.dtype))
-            else:
-                return self._function(tree)
-        result = self._results.get(tuple(key))
-        if result is None:
+        key = (structure, *map(getattr, leaves, repeat("code"), map(type, leaves)))  # a handle's code, or a type
+        result = self._results.get(key)
+        return self._measure_anew(tree, leaves, key) if result is None else result
+
+    def _measure_anew(self, tree: PyTree, leaves: list[Any], key: tuple[Any, ...]) -> Result:
+        """Return the result for a tree that is new, or whose key lacks the shapes of plain arrays."""
+        others = [leaf for leaf in leaves if not isinstance(leaf, Value) and type(leaf) not in _NUMBERS]
+        if not all(isinstance(leaf, np.ndarray | np.generic) for leaf in others):
+            return self._function(tree)
+        key += tuple((leaf.shape, leaf.dtype) for leaf in others)
+        if key not in self._results:
             if len(self._results) >= MAX_SHAPES:
                 self._results.clear()
-            result = self._results[tuple(key)] = self._function(tree)
-        return result
+            self._results[key] = self._function(tree)
+        return self._results[key]

@@ -93,6 +93,7 @@ class StackedGatherCoder(Stateful):
         self._coding = coding
         self._shares = _shares(tuple(rows))
         self._decode_mean = _mean_decoder(coding)
+        self._decoders: Any = None
         self._stacked: Any = None
 
     @property
@@ -110,7 +111,7 @@ class StackedGatherCoder(Stateful):
     async def start(self, like: PyTree) -> None:
         """Initialize the codec states for pytrees shaped like `like`."""
         self._encoder = await self._node.compute(self._coding.init, like)
-        self._decoders: Any = dict.fromkeys(range(self._node.world_size), self._encoder)
+        self._decoders = dict.fromkeys(range(self._node.world_size), self._encoder)
 
     async def encode(self, update: PyTree, step: int) -> Payload:
         """Return the payload that goes to all others."""
