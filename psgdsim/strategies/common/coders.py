@@ -9,8 +9,8 @@ from typing import Any, Final, Protocol
 from psgdsim.base import rng
 from psgdsim.base.arrays.per_rank import pick
 from psgdsim.base.lazy import jax
-from psgdsim.base.types import Array, Payload, PyTree
-from psgdsim.base.xla.jit import lazy_jit
+from psgdsim.base.types import Key, Array, Payload, PyTree
+from psgdsim.base.xla.jit import cached_jit, lazy_jit
 from psgdsim.codecs.base import Codec
 from psgdsim.codecs.shapes import has_only_floats
 from psgdsim.core import collectives
@@ -187,15 +187,15 @@ def _reduction_kernels(codec: Codec, seed: int, purpose: str) -> tuple[tuple[Ker
     assert reduction is not None
 
     def kernel(i: int, round_fn: Callable[..., Any]) -> Kernel:
-        @lazy_jit
-        def payload(part: Any, state: Any, totals: Any, rank: int, step: int) -> Any:
-            key = rng.key(seed, purpose, i)
+        def payload(key: Key, part: Any, state: Any, totals: Any, rank: int, step: int) -> Any:
             return round_fn(part, state, totals, jax.random.fold_in(jax.random.fold_in(key, rank), step))
 
-        return Kernel(f"round {i + 1} of the sum", payload, "codec")
+        # The key is an argument, so that the seeds of a sweep share one program.
+        keyed = functools.partial(cached_jit(codec, payload, i), rng.key(seed, purpose, i))
+        return Kernel(f"round {i + 1} of the sum", keyed, "codec")
 
     rounds = tuple(kernel(i, round_fn) for i, round_fn in enumerate(reduction.rounds))
-    return rounds, Kernel("end of the sum", lazy_jit(reduction.finish), "codec")
+    return rounds, Kernel("end of the sum", cached_jit(codec, reduction.finish), "codec")
 
 
 def _elementwise_max(trees: list[Any]) -> Any:
