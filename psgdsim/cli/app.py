@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import os
 import signal
 import sys
@@ -41,6 +42,7 @@ from psgdsim.cli import (
     watch,
 )
 from psgdsim.cli.panels import COMPARE_PANEL, MACHINES_PANEL, RUN_PANEL, TOOLS_PANEL, PanelGroup
+from psgdsim.cli.process import tune_process
 
 app = typer.Typer(
     name="psgdsim",
@@ -66,11 +68,13 @@ def main(arguments: Sequence[str] | None = None) -> None:
     # Until a run installs its own handler there is nothing to save, so Ctrl-C ends the process immediately. A
     # KeyboardInterrupt could be swallowed by a library's callback.
     signal.signal(signal.SIGINT, signal.SIG_DFL)
+    if arguments is None:  # the process is the command's own
+        tune_process()
     output.prepare_streams()
     argv = list(shell.expand_wildcards(sys.argv[1:]) if arguments is None else arguments)
     is_debugging = "--debug" in argv
     try:
-        app(args=[argument for argument in argv if argument != "--debug"], prog_name="psgdsim")
+        _app_for(argv)(args=[argument for argument in argv if argument != "--debug"], prog_name="psgdsim")
     except PsgdsimError as error:
         if is_debugging:
             raise
@@ -86,6 +90,16 @@ def main(arguments: Sequence[str] | None = None) -> None:
         if ending.code == 128 + signal.SIGINT and os.isatty(0) and not platforms.IS_WINDOWS:
             _end_the_shells_loop()
         raise
+
+
+def _app_for(argv: Sequence[str]) -> typer.Typer:
+    """Return the app with only the command that is called, because typer builds the options of all that it has."""
+    called = [command for command in app.registered_commands if [command.name] == argv[:1]]
+    if not called:
+        return app
+    narrowed = copy.copy(app)
+    narrowed.registered_commands, narrowed.registered_groups = called, []
+    return narrowed
 
 
 def _end_the_shells_loop() -> None:

@@ -32,10 +32,10 @@ def should_resume(out: Path | None, file: Path | None = None, changes: Sequence[
         file: the command's scenario.
         changes: the command's overrides.
     """
-    from psgdsim.real.launchers.external import find_group
-
     if out is None or not (_is_requeued() or "TORCHELASTIC_RUN_ID" in os.environ):
         return False
+    from psgdsim.real.launchers.external import find_group
+
     group = find_group(os.environ)
     if group is not None and group.rank > 0:
         return False

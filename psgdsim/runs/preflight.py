@@ -10,12 +10,10 @@ from pathlib import Path
 
 from psgdsim.base.errors import PsgdsimError, ScenarioError, explain_os_error
 from psgdsim.base.output.wording import cli_or_python, real_mode_advice
-from psgdsim.real.launchers.ray_cluster import find_hosts
 from psgdsim.runs.restarts import resume_command
 from psgdsim.runs.results.backup import read_summary
 from psgdsim.runs.results.claim import claim_folder
 from psgdsim.runs.results.recovery import is_unused
-from psgdsim.runs.script_runs.workload import ScriptWorkload
 from psgdsim.runs.strategy_workload import StrategyWorkload
 from psgdsim.runs.workload import Mode, Workload
 from psgdsim.scenario import Scenario
@@ -33,6 +31,8 @@ def make_workload(resolved: Scenario, mode: Mode) -> Workload:
     """Return the workload of a scenario: a strategy or a script."""
     if resolved.script is None:
         return StrategyWorkload(resolved, mode)
+    from psgdsim.runs.script_runs.workload import ScriptWorkload
+
     return ScriptWorkload(resolved, mode)
 
 
@@ -65,6 +65,8 @@ def claim_run_folder(folder: Path) -> Iterator[None]:
 
 def hosts_for_mode(path: str | os.PathLike[str] | HostsFile, mode: str) -> HostsFile:
     """Read a hosts file, which only real mode accepts."""
+    from psgdsim.real.launchers.ray_cluster import find_hosts
+
     if mode != "real":
         raise ScenarioError(f"hosts {path}: only real mode runs on machines: add {real_mode_advice()}")
     return path if isinstance(path, HostsFile) else find_hosts(path)

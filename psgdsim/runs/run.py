@@ -21,14 +21,6 @@ from psgdsim.runs.execute import execute, prepare
 from psgdsim.runs.folder import RunStart
 from psgdsim.runs.importing import require_importable, require_unchanged_modules
 from psgdsim.runs.results import StoredRun
-from psgdsim.runs.reuse import (
-    finished_run,
-    move_attempt_aside,
-    move_outdated_aside,
-    outdated_run,
-    run_with_probe,
-    unfinished_run,
-)
 from psgdsim.runs.tracking.background import track_in_background
 from psgdsim.runs.tracking.trackers import check as check_trackers
 from psgdsim.runs.workload import Mode
@@ -111,17 +103,10 @@ def run(
         resolved, written = scenario.read_as_written(full_source, changes)
         full_source.log_interpretations()
         trackers = check_trackers(track)
-        may_reuse = reuse and mode == "sim" and hosts is None
-        if may_reuse and out is not None and (finished := finished_run(resolved, Path(out))):
+        if reuse and out is not None and (finished := _reuse_or_clear(resolved, mode, Path(out), hosts)):
             if track:
                 logger.info("a reused run is not sent to trackers; with another out=, it runs again and is tracked")
             return raise_if_failed(replace(finished, _objects=scenario_objects(resolved)), check=check)
-        if may_reuse and out is not None and (outdated := outdated_run(resolved, Path(out))):
-            preflight.check(resolved, mode, None, hosts)  # a call that is refused must move nothing
-            move_outdated_aside(outdated)
-        if reuse and out is not None and unfinished_run(Path(out)):
-            preflight.check(resolved, mode, None, hosts)
-            move_attempt_aside(Path(out))
         folder, machines = preflight.check(resolved, mode, out, hosts)
         _prepare_for_children(resolved, mode)
         start = RunStart(written, warnings=tuple(full_source.notes))
@@ -135,11 +120,31 @@ def run(
         with claim, track_in_background(folder, trackers):
             if is_delegated:
                 result = fork_guard.simulate(resolved, start, folder, callbacks.progress, callbacks.stage)
-            elif may_reuse and out is not None:
+            elif reuse and mode == "sim" and out is not None:
+                from psgdsim.runs.reuse import run_with_probe
+
                 result = run_with_probe(resolved, run_here)
             else:
                 result = run_here()
     return raise_if_failed(replace(result, _objects=scenario_objects(resolved)), check=check)
+
+
+def _reuse_or_clear(
+    resolved: Scenario, mode: Mode, out: Path, hosts: str | os.PathLike[str] | HostsFile | None
+) -> StoredRun | None:
+    """Return the finished simulation in a folder if it can be reused; move an outdated or unfinished run aside."""
+    from psgdsim.runs import reuse
+
+    may_reuse = mode == "sim" and hosts is None
+    if may_reuse and (finished := reuse.finished_run(resolved, out)):
+        return finished
+    if may_reuse and (outdated := reuse.outdated_run(resolved, out)):
+        preflight.check(resolved, mode, None, hosts)  # a call that is refused must move nothing
+        reuse.move_outdated_aside(outdated)
+    if reuse.unfinished_run(out):
+        preflight.check(resolved, mode, None, hosts)
+        reuse.move_attempt_aside(out)
+    return None
 
 
 def _prepare_for_children(resolved: Scenario, mode: Mode) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import graphlib
+import json
 import re
 import subprocess
 import sys
@@ -14,6 +15,7 @@ from pathlib import Path
 
 import grimp
 import pytest
+from builders.scenarios import sized_scenario
 
 import psgdsim
 from psgdsim.report import results
@@ -87,6 +89,34 @@ load("scenarios/ring_8nodes.yaml"), json_schema(), catalogue_rows([])
     ended = _python(f"{code}\nimport sys; print(*sorted(set({HEAVY!r}) & set(sys.modules)))")
     assert ended.returncode == 0, ended.stderr
     assert ended.stdout.strip() == ""
+
+
+SIDE_PRODUCTS = (
+    *("psgdsim.planning", "psgdsim.scripts", "psgdsim.real.coordinator", "psgdsim.real.worker", "psgdsim.runs.resume"),
+    *("psgdsim.runs.sweeps", "psgdsim.runs.script_runs", "psgdsim.report.explain", "psgdsim.report.html"),
+    *("matplotlib", "plotly", "pandas", "torch", "networkx"),
+)
+
+
+def test_a_simulation_loads_no_side_product(tmp_path: Path) -> None:
+    (file := tmp_path / "tiny.yaml").write_text(json.dumps(sized_scenario(parameters=10, max_steps=1)))
+    code = f"""
+import atexit, sys
+from psgdsim.cli import main
+atexit.register(lambda: print("loaded:", *sorted(set({SIDE_PRODUCTS!r}) & set(sys.modules))))
+main(["run", {str(file)!r}, "--out", {str(tmp_path / "run")!r}])
+"""
+    ended = _python(code)
+    assert (ended.returncode, ended.stdout.splitlines()[-1]) == (0, "loaded:"), ended.stderr
+
+
+def test_a_command_closes_the_files_of_a_plugin(tmp_path: Path) -> None:
+    """Only the last garbage collection frees a module's variables, and a command without plugins skips that."""
+    code = f"log = open({str(tmp_path / 'log')!r}, 'w')\nlog.write('kept')\ndef cycle(): pass"
+    (tmp_path / "leaves_open.py").write_text(code)
+    (file := tmp_path / "tiny.yaml").write_text(json.dumps(sized_scenario(parameters=10, plugins=["leaves_open"])))
+    ended = _python(f"import sys; from psgdsim.cli import main; sys.argv[1:] = 'check', {str(file)!r}; main()")
+    assert (ended.returncode, (tmp_path / "log").read_text()) == (0, "kept"), ended.stderr
 
 
 def _imported(folder: Path) -> Iterator[str]:

@@ -60,7 +60,14 @@ def or_auto(quantity: Any) -> Any:
 class Settings(BaseModel):
     """Immutable settings without implicit conversions, unknown keys, NaN or infinity."""
 
-    model_config = ConfigDict(strict=True, frozen=True, extra="forbid", allow_inf_nan=False, protected_namespaces=())
+    model_config = ConfigDict(
+        strict=True,
+        frozen=True,
+        extra="forbid",
+        allow_inf_nan=False,
+        protected_namespaces=(),
+        defer_build=True,  # a run uses few of these classes
+    )
 
 
 class Section(Settings):

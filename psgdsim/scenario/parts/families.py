@@ -69,6 +69,8 @@ ENTRY_POINT_GROUP: Final = "psgdsim.plugins"
 _importing: Final = ContextVar("importing", default="")
 """The module that is being imported for its objects."""
 
+_imported_plugins: Final[set[str]] = set()
+
 
 def import_plugin(module: str, folder: Path | None = None, *, has_objects: bool = False) -> None:
     """Import a module that registers parts.
@@ -82,6 +84,7 @@ def import_plugin(module: str, folder: Path | None = None, *, has_objects: bool 
     Raises:
         PsgdsimError: the module cannot be imported; the message names the reason.
     """
+    _imported_plugins.add(module)
     try:
         if not (has_objects and module == script_name()):
             add_to_sys_path(module, (folder, Path()))
@@ -96,6 +99,11 @@ def import_plugin(module: str, folder: Path | None = None, *, has_objects: bool 
     except (Exception, SystemExit) as error:
         advice = "; is it installed, or beside the scenario?" if isinstance(error, ModuleNotFoundError) else ""
         raise PsgdsimError(f"cannot import {module!r}: {type(error).__name__}: {error}{advice}") from error
+
+
+def has_imported_plugins() -> bool:
+    """Return whether this process has run any code that a scenario, an option or an installed package names."""
+    return bool(_imported_plugins)
 
 
 def registered_parts() -> list[RegisteredPart]:
