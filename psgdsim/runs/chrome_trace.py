@@ -7,9 +7,13 @@ import math
 import re
 from collections import defaultdict, deque
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from functools import lru_cache
 from heapq import heappop, heappush
-from typing import Any, Final, NamedTuple
+from operator import itemgetter
+from typing import Any, Final
+
+import msgspec
 
 from psgdsim.base.io.digits import shortest_float32
 from psgdsim.core.delay_causes import split_delay_name
@@ -40,13 +44,8 @@ _COUNTERS: Final = {"loss": ("training", "loss"), "bytes": ("bytes", "sent"), "s
 """The name and unit of the Perfetto counter for each column of a step's row."""
 
 
-class _TraceSlice(NamedTuple):
-    """An event on its track, in whole nanoseconds (Perfetto's resolution), so that rounding causes no overlap."""
-
-    start: int
-    end: int
-    track: int
-    event: TraceEvent
+_TraceSlice = tuple[int, int, int, TraceEvent]
+"""An event's start, end and track; whole nanoseconds are Perfetto's resolution, so rounding causes no overlap."""
 
 
 def chrome_trace(
@@ -95,14 +94,22 @@ def chrome_trace(
     return {"displayTimeUnit": "ms", "otherData": about, "traceEvents": rows}
 
 
-def json_chunks(trace: Mapping[str, Any]) -> Iterator[str]:
+def json_chunks(trace: Mapping[str, Any]) -> Iterator[bytes]:
     """Yield the JSON text of a `chrome_trace` in chunks; a single string would double the memory use."""
-    yield json.dumps({**trace, "traceEvents": []}).removesuffix("]}")
+    yield json.dumps({**trace, "traceEvents": []}).removesuffix("]}").encode()
     events = trace["traceEvents"]
     for start in range(0, len(events), _EVENTS_PER_CHUNK):
-        separator = ", " if start > 0 else ""
-        yield separator + json.dumps(events[start : start + _EVENTS_PER_CHUNK])[1:-1]
-    yield "]}"
+        separator = b"," if start > 0 else b""
+        yield separator + _encode(events[start : start + _EVENTS_PER_CHUNK])[1:-1]
+    yield b"]}"
+
+
+def _encode(events: Sequence[Mapping[str, Any]]) -> bytes:
+    """Return a JSON list in ASCII; msgspec is several times as fast, but escapes nothing and refuses numpy's floats."""
+    with suppress(TypeError, UnicodeError):
+        if (text := msgspec.json.encode(events)).isascii():
+            return text
+    return json.dumps(events, separators=(",", ":")).encode()
 
 
 def _sort_key(row: Mapping[str, Any]) -> tuple[float, bool]:
@@ -145,14 +152,14 @@ class _FlowArrows:
         return {"bind_id": group[0], "flow_in": True} if group else {}
 
 
-def _common_name(event: TraceEvent) -> str:
-    """Return the name that an event shares with those of other steps."""
-    if event.kind == "delay":
-        return split_delay_name(event.name)[1]
-    return _strip_numbers(event.name) if event.kind in ("send", "receive") else event.name
-
-
 @lru_cache(4096)
+def _common_name(kind: str, name: str) -> str:
+    """Return the name that an event shares with those of other steps."""
+    if kind == "delay":
+        return split_delay_name(name)[1]
+    return _strip_numbers(name) if kind in ("send", "receive") else name
+
+
 def _strip_numbers(tag: str) -> str:
     """Return a message's tag without its step and part numbers."""
     return re.sub(r"[ .]*\d+", "", tag) or tag
@@ -174,7 +181,7 @@ def _process_events(
             "pid": pid,
             "tid": track,
             "cat": event.kind,
-            "name": _common_name(event),
+            "name": _common_name(event.kind, event.name),
             "ts": _to_microseconds(start),
             "dur": _to_microseconds(end - start),
             "args": _event_args(event),
@@ -190,12 +197,12 @@ def _to_microseconds(nanoseconds: int) -> float:
 
 def _assign_tracks(events: Iterable[TraceEvent]) -> Iterator[_TraceSlice]:
     """Assign each event to the first track of the same kind that is free at the event's start."""
-    timed = ((round(event.start * 1e9), round(event.end * 1e9), event) for event in events)
+    timed = [(round(event.start * 1e9), round(event.end * 1e9), event) for event in events]
     rows = {first: _TrackAllocator() for first in _FIRST_TRACK_IDS.values()}
-    for start, end, event in sorted(timed, key=lambda entry: entry[:2]):
+    for start, end, event in sorted(timed, key=itemgetter(0, 1)):
         first = _FIRST_TRACK_IDS[event.kind]
         block, place = divmod(rows[first].reserve(start, end), _TRACKS_PER_BLOCK)
-        yield _TraceSlice(start, end, 1000 * block + first + place, event)
+        yield start, end, 1000 * block + first + place, event
 
 
 class _TrackAllocator:

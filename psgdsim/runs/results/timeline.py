@@ -74,7 +74,7 @@ def trace_chunks(outcome: Outcome, world_size: int) -> Iterator[bytes]:
     ]
     trace = chrome_trace(outcome.reports, [*outcome.network_events, *views], world_size, outcome.timeline_end)
     trace["otherData"]["dropped_events"] += outcome.dropped_network_events
-    return (piece.encode() for piece in json_chunks(trace))
+    return json_chunks(trace)
 
 
 def series_text(outcome: Outcome) -> str:

@@ -6,7 +6,7 @@ import zlib
 from collections import defaultdict
 from collections.abc import Callable, Mapping
 from typing import Any, Final
-from weakref import WeakValueDictionary
+from weakref import ref
 
 import numpy as np
 
@@ -22,7 +22,7 @@ from psgdsim.core.node import Kernel
 from psgdsim.sim.recovery.decisions import DecisionLog
 from psgdsim.sim.values import Computed, Value, ValueBackend, to_numpy
 from psgdsim.sim.values.rows import CollectiveKernel, StackedValue
-from psgdsim.sim.values.shapes import BlankValue, ShapeBackend
+from psgdsim.sim.values.shapes import BlankValue, ShapeBackend, blank_result
 from psgdsim.sim.values.vectorized import VectorizedBackend
 
 LARGE_READ_NBYTES: Final = 1024
@@ -31,6 +31,9 @@ MAX_LARGE_READS: Final = 4
 
 ResultKey = tuple[int, int]
 """The index of a call, and the index of a leaf in the call's result."""
+
+MIN_RESULTS_TO_PURGE: Final = 1024
+"""The references to results are purged of the dead ones when there are this many more than twice the living."""
 
 
 class ResumableBackend:
@@ -52,7 +55,8 @@ class ResumableBackend:
         self._values = values
         self._shapes = shapes
         self._changed = changed  # shared: the ranks with calls since their last `pin_live_values`
-        self._in_use: WeakValueDictionary[ResultKey, Value] = WeakValueDictionary()
+        self._results: dict[ResultKey, ref[Value]] = {}  # a `WeakValueDictionary` costs more than the rest of a call
+        self._purge_at = MIN_RESULTS_TO_PURGE
         self._pinned: dict[ResultKey, Value] = {}
         self._scalars: dict[ResultKey, Array] = {}  # the contents of the scalars in use
         self._num_calls = 0
@@ -89,10 +93,19 @@ class ResumableBackend:
                 raise ResumeMismatchError
         for i, leaf in enumerate(leaves):
             if isinstance(leaf, Value):
-                self._in_use[index, i] = leaf
+                self._results[index, i] = ref(leaf)
                 if is_saved:
                     self._restore_value(leaf, (index, i))
+        if len(self._results) >= self._purge_at:
+            self._values_in_use()
         return result
+
+    def _values_in_use(self) -> dict[ResultKey, Value]:
+        """Return the results that are still referenced, and forget the others."""
+        in_use = {key: value for key, reference in self._results.items() if (value := reference()) is not None}
+        self._results = {key: self._results[key] for key in in_use}
+        self._purge_at = 2 * len(in_use) + MIN_RESULTS_TO_PURGE
+        return in_use
 
     def _restore_value(self, value: Value, key: ResultKey) -> None:
         """Supply the saved contents of a replayed value."""
@@ -107,8 +120,8 @@ class ResumableBackend:
 
     def _replay_call(self, kernel: Kernel, arguments: tuple[Any, ...]) -> Any:
         """Return blank values for a call that the run made before the checkpoint."""
-        if self._shapes.cached_trace(kernel, arguments) is not None:
-            return self._shapes.call(kernel, arguments)
+        if (traced := self._shapes.cached_trace(kernel, arguments)) is not None:
+            return self._shapes.call(kernel, arguments) if kernel.is_mapped else blank_result(traced)
         encoded = self._decisions.replay_next()
         if encoded is None:
             raise ResumeMismatchError
@@ -137,13 +150,13 @@ class ResumableBackend:
 
     def pin_live_values(self) -> None:
         """Keep the values that are in use now until the run ends."""
-        self._pinned.update(self._in_use.items())
+        self._pinned.update(self._values_in_use())
 
     def state(self) -> dict[str, Any]:
         """Return the state needed to resume."""
         tensors: dict[ResultKey, Array] = {}
         scalars: dict[str, list[Any]] = defaultdict(list)  # each row of steps.csv keeps some, so they form columns
-        in_use = dict(self._in_use)
+        in_use = self._values_in_use()
         self._scalars = {key: number for key, number in self._scalars.items() if key in in_use}
         for key, value in in_use.items():
             if isinstance(value, BlankValue) and not value.is_ready:
@@ -193,9 +206,8 @@ class VectorizedResumableBackend(ResumableBackend):
 
     def state(self) -> dict[str, Any]:
         """Return the state needed to resume."""
-        deferred = [
-            key for key, value in self._in_use.items() if type(value) is StackedValue and value.call is not None
-        ]
+        in_use = self._values_in_use().items()
+        deferred = [key for key, value in in_use if type(value) is StackedValue and value.call is not None]
         return {**super().state(), "deferred": deferred}
 
 
