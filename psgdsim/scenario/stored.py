@@ -11,7 +11,7 @@ from typing import Any, Final, NoReturn
 from psgdsim.base.errors import PsgdsimError, ScenarioError, first_line
 from psgdsim.base.io.file_list import DamagedFile
 from psgdsim.runs.migrate.scenarios import upgrade_stored_scenario
-from psgdsim.scenario.yaml.reader import parse
+from psgdsim.scenario.yaml.sections import parse_sections
 
 AS_WRITTEN: Final = "as_written.yaml"
 """The scenario with overrides and includes applied, but without any default filled in."""
@@ -66,4 +66,4 @@ def has_personal_models(folder: Path) -> bool:
 
 @lru_cache(maxsize=10_000)
 def _parse_cached(text: str) -> Mapping[str, Any]:
-    return dict(parse(text, "scenario.yaml").data)
+    return parse_sections(text, "scenario.yaml")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 import warnings
 from collections.abc import Callable, Sequence
+from functools import cache
 from statistics import fmean, stdev
 from typing import Final, NamedTuple
 
@@ -71,6 +72,7 @@ def mean_interval(values: Sequence[float]) -> Interval:
     return Interval(mean, _t_quantile(len(finite)) * deviation / math.sqrt(len(finite)), len(finite))
 
 
+@cache
 def _t_quantile(num: int) -> float:
     """Return the margin of a mean of `num` values, in standard errors."""
     from scipy.special import stdtrit  # scipy.stats takes much longer to import

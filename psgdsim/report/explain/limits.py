@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Hashable
 from contextlib import suppress
 from dataclasses import replace
-from pathlib import Path
 from typing import Final
 
 from psgdsim.base.errors import PsgdsimError
@@ -26,13 +26,14 @@ from psgdsim.report.metrics import worker_seconds
 from psgdsim.runs.results import StoredRun
 from psgdsim.runs.results.summary import redundancy_factor
 from psgdsim.runs.results.timeline import TRACE_FILE, LostTimeline, is_deferred
+from psgdsim.scenario.stored import scenario_data
 
 MIN_DOMINANT_SHARE: Final = 0.5
 """An estimate without a timeline names a bottleneck only above this fraction of the time."""
 
 MAX_CACHED: Final = 1024
 
-_limits: dict[tuple[Path, int, int], tuple[str, Bound] | None] = {}
+_limits: dict[Hashable, tuple[str, Bound] | None] = {}
 
 
 def main_bottleneck(run: StoredRun) -> tuple[str, Bound] | None:
@@ -56,8 +57,7 @@ def _goal_advice(run: StoredRun, goal: str) -> str:
 
 def _traced_bottleneck(run: StoredRun) -> tuple[str, Bound] | None:
     """Return the critical path's bottleneck, cached. Reuses the tables of `run`, which are slow to read."""
-    source = "steps.csv" if is_deferred(run.folder) else TRACE_FILE
-    key = run.folder.absolute(), checked(run.folder / source).stat().st_mtime_ns, run.summary["steps"]
+    key = _timeline_key(run)
     with suppress(KeyError):
         return _limits[key]
     if len(_limits) >= MAX_CACHED:
@@ -68,6 +68,15 @@ def _traced_bottleneck(run: StoredRun) -> tuple[str, Bound] | None:
         return _limits.setdefault(key, _estimated_bottleneck(run))
     limit = explain(replace(trace, advice=lambda goal: goal)).limit
     return _limits.setdefault(key, limit and (limit.advice, limit._replace(advice=trace.advice(limit.advice))))
+
+
+def _timeline_key(run: StoredRun) -> Hashable:
+    """Return what identifies a run's timeline; one simulation serves all learning rates that have left it unchanged."""
+    if not is_deferred(run.folder):
+        return run.folder.absolute(), checked(run.folder / TRACE_FILE).stat().st_mtime_ns, run.summary["steps"]
+    settings = scenario_data(run.folder)
+    untuned = {**settings, "optimizer": {**settings["optimizer"], "learning_rate": None}}
+    return repr([untuned, *map(run.summary.get, ("status", "steps", "time_s", "bytes"))])
 
 
 def _link_bottleneck(run: StoredRun, name: str, part: float) -> Bound:
