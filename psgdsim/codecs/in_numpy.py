@@ -36,5 +36,5 @@ def ravel(tree: PyTree, *, in_numpy: bool) -> tuple[Array, Callable[[Array], PyT
     """Like `ravel_pytree`; with `in_numpy`, numpy's arrays of one dtype give numpy's vector."""
     leaves = jax.tree.leaves(tree) if in_numpy else []
     if not leaves or any(type(leaf) is not np.ndarray or leaf.dtype != leaves[0].dtype for leaf in leaves):
-        return flatten_util.ravel_pytree(tree)  # type: ignore[no-any-return]
+        return flatten_util.ravel_pytree(tree)
     return np.concatenate(leaves, axis=None), lambda vector: trees.from_vectors([vector], tree)

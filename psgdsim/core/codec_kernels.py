@@ -293,12 +293,11 @@ class _KeyData:
 
     def __call__(self, key: Key, rank: int, step: int) -> Any:
         rank, place = int(rank), int(step) % _NUM_KEYS_AHEAD
-        first, keys = self._latest.get(rank, (None, None))
-        if first != step - place:
-            first = int(step) - place
-            keys = fetch(_key_data_of_steps(key, rank, (first + np.arange(_NUM_KEYS_AHEAD)).astype(np.uint32)))
-            self._latest[rank] = first, keys
-        return keys[place]
+        first = int(step) - place
+        if rank not in self._latest or self._latest[rank][0] != first:
+            steps = (first + np.arange(_NUM_KEYS_AHEAD)).astype(np.uint32)
+            self._latest[rank] = first, fetch(_key_data_of_steps(key, rank, steps))
+        return self._latest[rank][1][place]
 
 
 def _check_decoded(update: PyTree, like: PyTree) -> None:

@@ -108,7 +108,7 @@ class PostponedCalls:
     @property
     def are_short(self) -> bool:
         """Whether such calls gain more from being made together than from several processes."""
-        dispatcher = self._host and self._host.elsewhere
+        dispatcher = None if self._host is None else self._host.elsewhere
         return dispatcher is not None and dispatcher.is_short(self._function)
 
     def still_open(self) -> PostponedCalls:

@@ -128,9 +128,10 @@ def _is_small(network: TorchNetwork) -> bool:
 
 def _agrees_with_single_calls(network: TorchNetwork) -> bool:
     ids = np.stack([network.trial_ids(number) for number in (1, 2)])
-    rows = [None if pair[0] is None else torch.stack(pair) for pair in zip(*map(network.read_rows, ids), strict=True)]
+    rows = zip(*map(network.read_rows, ids), strict=True)
+    inputs, targets = (None if pair[0] is None else torch.stack(pair) for pair in rows)
     params = {name: parameter.detach()[None] for name, parameter in network.trained.items()}
-    stacked = _vmapped_gradients(network, params, network.stacked_batches(*rows, torch.from_numpy(ids)))
+    stacked = _vmapped_gradients(network, params, network.stacked_batches(inputs, targets, torch.from_numpy(ids)))
     for rank, own_ids in enumerate(ids):
         with torch.enable_grad():
             loss = network.loss_on_samples(own_ids)

@@ -35,6 +35,9 @@ WARM_UP_SECONDS: Final = 0.2
 HAND_OVER_OPERATIONS: Final = 70_000
 """A call in a fork costs threads, pipes and guards about as much as this many of Python's additions."""
 
+MAX_TOGETHER: Final = 64
+"""After this many short calls at once, their time decides again whether the others go to forks."""
+
 MEMORY_SHARE: Final = 0.5
 """The forks may take this share of the memory that this process does not use."""
 
@@ -139,7 +142,9 @@ class ForkPool:
         function = calls[0].function
         if not self._runs_locally(function):
             return 0
-        return len(calls) if self._max_forks == 1 or self._excess.get(function) == 0 else 1
+        if self._max_forks == 1:
+            return len(calls)
+        return MAX_TOGETHER if self._excess.get(function) == 0 else 1
 
     def begin(self, call: HostCall) -> None:
         """Start a worker's call in the background, replacing any call that the worker has abandoned."""
