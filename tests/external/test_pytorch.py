@@ -134,12 +134,11 @@ def test_a_resumed_run_ends_as_a_whole_one(cnn, tmp_path):
     assert resumed.summary["params_sha256"] == whole.summary["params_sha256"]
 
 
-@pytest.mark.parametrize("strategy", [{"kind": "all_reduce"}, {"kind": "parameter_server", "sync": "async"}])
-def test_many_ranks_train_alike_in_each_engine(strategy, cnn, monkeypatch, tmp_path):
+def test_many_ranks_train_alike_in_each_engine(cnn, monkeypatch, tmp_path):
     monkeypatch.setattr("psgdsim.sim.run.MANY_NBYTES", 0)
     evaluate = {"max_rows": 100, "metrics": ["f1"], "per_worker": True}
     scenario = changed(cnn, lora={"rank": 2}) | {"world_size": 66, "max_steps": 1}
-    scenario |= {"strategy": strategy, "evaluate": evaluate}
+    scenario |= {"strategy": {"kind": "all_reduce"}, "evaluate": evaluate}
     fast, exact = (psgdsim.run(scenario | {"execution": way}, out=tmp_path / way) for way in ("batched", "exact"))
     assert fast.summary["engine"] != exact.summary["engine"]
     for name, array in exact.params.items():

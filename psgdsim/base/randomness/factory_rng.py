@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import sys
 from collections.abc import Callable, Iterator, Mapping
+from functools import partial
 from importlib.machinery import ModuleSpec
 from operator import attrgetter
 from types import ModuleType
@@ -21,9 +22,12 @@ _RNG_ACCESSORS: Final = {
 """The functions that read, restore and seed each module's generator."""
 
 
-_LOCKED_ACCESSORS: Final = _RNG_ACCESSORS | {
-    "numpy.random": lambda module: (swap_out_numpy, swap_in_numpy, module.seed)
-}
+def _swapping_accessors(module: ModuleType) -> tuple[Callable[..., Any], ...]:
+    # The module may still be in its import, so that `np.random` would import it again.
+    return partial(swap_out_numpy, module), partial(swap_in_numpy, module), module.seed
+
+
+_LOCKED_ACCESSORS: Final = _RNG_ACCESSORS | {"numpy.random": _swapping_accessors}
 """The same for a block that has the generators to itself, which may be as short as the encoding of one message."""
 
 

@@ -51,27 +51,25 @@ def seeded(seed: int) -> Iterator[None]:
     import torch
 
     with RNG_LOCK:
-        torch_state, numpy_generator, python_state = torch.get_rng_state(), swap_out_numpy(), random.getstate()
+        torch_state, numpy_generator, python_state = torch.get_rng_state(), swap_out_numpy(np.random), random.getstate()
         seed_all(seed)
         try:
             yield
         finally:
             torch.set_rng_state(torch_state)
-            swap_in_numpy(numpy_generator)
+            swap_in_numpy(np.random, numpy_generator)
             random.setstate(python_state)
 
 
-def swap_out_numpy() -> Any:
-    """Replace the bits of numpy's global generator by a stand-in, and return them; the caller holds `RNG_LOCK`."""
-    numpy: Any = np.random
+def swap_out_numpy(numpy: Any) -> Any:
+    """Replace the global bits of the module `numpy.random` by a stand-in, and return them; needs `RNG_LOCK`."""
     original = numpy.get_bit_generator()
     numpy.set_bit_generator(_spare_generators.pop() if _spare_generators else numpy.MT19937())
     return original
 
 
-def swap_in_numpy(original: Any) -> None:
+def swap_in_numpy(numpy: Any, original: Any) -> None:
     """Undo `swap_out_numpy`, given its result."""
-    numpy: Any = np.random
     used = numpy.get_bit_generator()
     numpy.set_bit_generator(original)
     if type(used) is numpy.MT19937:  # the user's code may have put in another kind
