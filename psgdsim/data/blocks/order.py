@@ -129,8 +129,9 @@ class SampleOrder:
             part = self._cached_draw(block, number)[offset : offset + end - position]
             parts.append(part)
             position += len(part)
-        # A copy, because a view would keep the whole draw in memory for as long as a deferred call has the ids.
-        ids = parts[0].copy() if len(parts) == 1 else np.concatenate([self._shards[block][:0], *parts])
+        if len(parts) == 1:
+            return parts[0]
+        ids = np.concatenate([self._shards[block][:0], *parts])
         ids.flags.writeable = False
         return ids
 
@@ -174,12 +175,13 @@ class SampleOrder:
         return rng.stream(self._seed, "order", block, number).permuted(passes, axis=1).ravel()
 
     def _cached_draw(self, block: int, number: int) -> np.ndarray:
-        """Return and cache one draw of a block."""
+        """Return and cache one draw of a block, read-only."""
         cache = self._draws[block]
         if number not in cache:
             if len(cache) >= CACHED_DRAWS:
                 del cache[next(iter(cache))]
             cache[number] = self._generate_draw(block, number)
+            cache[number].flags.writeable = False
         return cache[number]
 
 

@@ -29,7 +29,7 @@ class LinkClaims:
 
     def claim(self, claimant: LinkHolder, links: Sequence[int], enters: float) -> bool:
         """Reserve links from the time `enters` on [s]; return False if other traffic uses the links."""
-        if self._evict_holders(links, enters) or any(self._num_messages[link] for link in links):
+        if self._evict_holders(links, enters) or any(map(self._num_messages.__getitem__, links)):
             return False
         self._holders.update(dict.fromkeys(links, claimant))
         return True
@@ -54,6 +54,8 @@ class LinkClaims:
 
     def _evict_holders(self, links: Sequence[int], enters: float) -> bool:
         """Make collectives that hold any of `links` after `enters` [s] fall back; return whether any did."""
+        if self._holders.keys().isdisjoint(links):
+            return False
         holders = dict.fromkeys(self._holders[link] for link in links if link in self._holders)
         conflicting = [holder for holder in holders if not holder.is_over_by(enters)]
         for holder in conflicting:

@@ -13,7 +13,7 @@ import itertools
 import math
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
-from functools import cached_property, partial
+from functools import cache, cached_property, partial
 from typing import Final, NamedTuple
 
 import numpy as np
@@ -115,7 +115,12 @@ class RingState(NamedTuple):
 
 def predecessor_values(values: Floats) -> Floats:
     """Return the entry of each rank's predecessor; the first axis is the position in the ring."""
-    return np.concatenate([values[-1:], values[:-1]])
+    return values.take(_predecessors(len(values)), axis=0)
+
+
+@cache
+def _predecessors(num: int) -> Ints:
+    return np.arange(-1, num - 1) % num
 
 
 def phase_sizes(nbits: Floats, num_phases: int) -> Iterator[Floats]:
