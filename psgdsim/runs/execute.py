@@ -125,9 +125,12 @@ def _open_run(
     prepared: PreparedRun, folder: Path, start: RunStart, progress: ProgressCallback | None
 ) -> Iterator[ActiveRun]:
     """Write a run's first files for a `with` block; remove them if the block rejects the scenario."""
-    if prepared.workload.mode == "sim" and start.state is not None:  # real ranks get their states piece by piece
-        start = start._replace(state=start.state._replace(ranks=run_checkpoints.load_arrays(start.state.ranks)))
     experiment = replace(prepared.experiment, resumed=start.state)
+    if prepared.workload.mode == "sim" and start.state is not None:  # real ranks get their states piece by piece
+        from psgdsim.sim.recovery.resuming import continued_from
+
+        state = start.state._replace(ranks=run_checkpoints.load_arrays(start.state.ranks))
+        start, experiment = start._replace(state=state), continued_from(experiment, state)
     with prepared.workload.device_context(experiment):
         live = create_run_folder(folder, experiment, prepared.identity, start, prepared.stage)
     if isinstance(progress, StatusWatcher):

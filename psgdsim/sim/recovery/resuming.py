@@ -10,6 +10,7 @@ Such a checkpoint holds no values, and the run is computed again.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from time import monotonic
 from typing import Any, Final
 
@@ -38,6 +39,9 @@ _TIMING_KEY: Final = "timing"
 _TIME_LIMIT_KEY: Final = "max_time"
 """The `max_time` that has ended the run at the step of a checkpoint."""
 
+_DEFERRED_KEY: Final = "defers_timeline"
+"""The key of `Experiment.defers_timeline` in a checkpoint, which lacks it if that is false."""
+
 _NO_REPLAY_KEY: Final = "obstacle"
 """The key of `ResumableBackend.no_replay_reason` in a checkpoint."""
 
@@ -48,6 +52,11 @@ _TAPE_KEY: Final = "tape"
 def is_taped_checkpoint(saved: RunState) -> bool:
     """Return whether the event-driven engine has computed a checkpoint's values on a tape."""
     return bool(saved.ranks[0].get(_TAPE_KEY))
+
+
+def continued_from(experiment: Experiment, saved: RunState) -> Experiment:
+    """Return a simulation that resumes from a checkpoint; a timeline changes a ring's calls, so it stays as it was."""
+    return replace(experiment, resumed=saved, defers_timeline=bool(saved.ranks[0].get(_DEFERRED_KEY)))
 
 
 def no_replay_reason(saved: RunState) -> str:
@@ -134,6 +143,7 @@ class ResumeManager:
         self._is_empty = isinstance(values, ShapeBackend) and experiment.times_checkpoints
         self._saved_at = monotonic()
         self._timing = _timing_signature(experiment)
+        self._defers_timeline = experiment.defers_timeline
         self._has_file = self._saved is not None
         self._last_step = 0 if self._saved is None else self._saved.step
         self._min_end_step = self._last_step  # the run must not end before this step
@@ -253,4 +263,6 @@ class ResumeManager:
         if step < last_step and step in self._end_steps and self._schedule.max_time is not None:
             ranks[0][_TIME_LIMIT_KEY] = self._schedule.max_time
         ranks[0] |= {_CALLS_KEY: CALLS_VERSION, _TIMING_KEY: self._timing}
+        if self._defers_timeline:
+            ranks[0][_DEFERRED_KEY] = True
         self._journal.save(RunState(step, ranks, evals))

@@ -45,6 +45,15 @@ def test_the_timeline_is_that_of_a_single_run(keys, swept, tmp_path):
     assert names(single) - names(run) == DEFERRED
 
 
+def test_an_extended_run_still_defers_its_timeline(swept, tmp_path):
+    """The rings on a timeline make other calls, which the checkpoint does not have."""
+    saved = BASE | {"checkpoint": {"every": "4 steps"}}
+    run = psgdsim.resume(swept(saved), overrides="max_steps=6")
+    single = psgdsim.run(saved | {"max_steps": 6}, out=tmp_path / "single")
+    assert not names(run) & DEFERRED
+    assert read_trace(run.folder) == (single.folder / "trace.json").read_bytes()
+
+
 def test_explain_writes_the_file_for_perfetto(swept):
     run = swept(BASE)
     bounds = run.explain().bounds
