@@ -170,11 +170,8 @@ class Hosts(Section):
         """Join the ranks of each host by a non-blocking switch, which messages between hosts do not cross."""
         first, num_hosts = len(base.links), len(base.hosts)
         host_ids = (*range(num_hosts), *map(base.host_of, range(num_ranks)))
-        rate, latency = self.link_within.capacity, self.link_within.latency
-        links = []
-        for rank, host in enumerate(host_ids[num_hosts:]):
-            name, switch = f"rank{rank}", f"{base.hosts[host]}.switch"
-            links += [Link(f"{name}.out", rate, latency, name, switch), Link(f"{name}.in", rate, 0.0, switch, name)]
+        names = tuple(base.hosts[host] for host in host_ids)
+        links = _rank_links(names[num_hosts:], self.link_within.capacity, self.link_within.latency)
 
         def route(src: int, dst: int) -> tuple[int, ...]:
             if host_ids[src] != host_ids[dst] or src == dst or min(src, dst) < num_hosts:
@@ -183,7 +180,7 @@ class Hosts(Section):
 
         return replace(
             base,
-            hosts=tuple(base.hosts[host] for host in host_ids),
+            hosts=names,
             links=(*base.links, *links),
             route=route,
             relay_route=lambda end, is_upload: base.relay_route(host_ids[end], is_upload),
@@ -202,3 +199,13 @@ class Hosts(Section):
             links=(*base.links, *loopbacks),
             route=lambda src, dst: (first + src,) if src == dst else base.route(src, dst),
         )
+
+
+@functools.lru_cache(maxsize=2)
+def _rank_links(hosts: tuple[str, ...], rate: float, latency: float) -> tuple[Link, ...]:
+    """Return both links of the rank on each of `hosts`; an estimate builds the same thousands dozens of times."""
+    links = []
+    for rank, host in enumerate(hosts):
+        name, switch = f"rank{rank}", f"{host}.switch"
+        links += [Link(f"{name}.out", rate, latency, name, switch), Link(f"{name}.in", rate, 0.0, switch, name)]
+    return tuple(links)
