@@ -12,7 +12,7 @@ import numpy as np
 from psgdsim.base.units import horizon
 from psgdsim.sim.clock import VirtualClock
 from psgdsim.sim.network.flow_table import Flow
-from psgdsim.sim.network.fluid import FluidLinks
+from psgdsim.sim.network.fluid import TIME_TOLERANCE, FluidLinks
 from psgdsim.sim.network.link_stats import LinkOccupancy
 from psgdsim.sim.network.max_min import Floats
 
@@ -85,6 +85,8 @@ class FluidCarrier(MessageCarrier):
             self.on_arrival(message)
             return
         now = self.env.now
+        if self._wake_time <= now * (1 + TIME_TOLERANCE):  # a flow that ends at this instant never meets the new one
+            self._wake(self._alarm)
         self.occupancy.change(message.path.route, 1, now)
         self._wake_at(self._links.add(message, now))
 

@@ -30,7 +30,7 @@ FEW_FLOWS: Final = 24
 """Up to this many flows of the table are traversed link by link and solved in Python."""
 
 MIN_QUEUE: Final = 4
-"""The fewest flows on a link that form a queue."""
+"""The fewest flows of the table on one link that form a queue."""
 
 TIME_TOLERANCE: Final = 4e-15
 """The relative difference below which finish times are equal, so that rounding cannot separate flows."""
@@ -88,6 +88,8 @@ class FluidLinks:
     def _add_beside(self, flow: Flow, neighbours: Collection[Flow], now: float) -> float:
         """Add a flow to the queue of all its neighbours if it fits there, and otherwise move them all to the table."""
         path = flow.path
+        if len(neighbours) == 1 and path.is_plain and (other := next(iter(neighbours))) in self._lone:
+            self._begin_queue(other, path, now)
         queues = {neighbour.queue for neighbour in neighbours}
         queue = queues.pop()
         if queue is not None and not queues and path.is_plain and queue.link in path.links:
@@ -107,12 +109,16 @@ class FluidLinks:
         if flow.queue is not None:
             self._dissolve_queue(flow.queue, now)
         elif flow in self._lone:
-            *_, since, rate = self._lone.pop(flow)
+            *_, since, rate = self._end_being_alone(flow)
             self._table.add(flow, flow.nbits / flow.path.goodput, since)
             self._table.set_rate(flow, rate, since)
-            if len(self._lone_finishes) > 2 * len(self._lone):  # or the heap would grow behind a long flow
-                self._lone_finishes = list(self._lone.values())
-                heapify(self._lone_finishes)
+
+    def _end_being_alone(self, flow: Flow) -> _LoneFlow:
+        entry = self._lone.pop(flow)
+        if len(self._lone_finishes) > 2 * len(self._lone):  # or the heap would grow behind a long flow
+            self._lone_finishes = list(self._lone.values())
+            heapify(self._lone_finishes)
+        return entry
 
     def end_finished(self, now: float, until: float) -> list[Flow]:
         """Remove and return the flows that finish by `until` [s], which rounding may put after `now`, by entry."""
@@ -210,13 +216,14 @@ class FluidLinks:
 
     def _carried_bits(self, flow: Flow, now: float) -> float:
         """Return the payload that a flow has carried up to `now` [bit]."""
-        goodput = flow.path.goodput
+        return flow.nbits - self._bits_left(flow, now) * flow.path.goodput
+
+    def _bits_left(self, flow: Flow, now: float) -> float:
+        """Return the gross bits that a flow has yet to carry."""
         if flow in self._lone:
             *_, since, rate = self._lone[flow]
-            left = max(0.0, flow.nbits / goodput - rate * (now - since))
-        else:
-            left = (self._table if flow.queue is None else flow.queue).bits_left(flow, now)
-        return flow.nbits - left * goodput
+            return max(0.0, flow.nbits / flow.path.goodput - rate * (now - since))
+        return (self._table if flow.queue is None else flow.queue).bits_left(flow, now)
 
     # --- the table --------------------------------------------------------------------------------------------
 
@@ -273,6 +280,16 @@ class FluidLinks:
             self._dissolve_queue(queue, now)
         else:
             queue.set_rate(rate, now)
+
+    def _begin_queue(self, lone: Flow, path: FlowPath, now: float) -> None:
+        """Make a plain flow that has been alone a queue, on the slowest link that it shares with a new flow."""
+        if not lone.path.is_plain:
+            return
+        link = min(filter(path.links.__contains__, lone.path.links), key=self._bandwidth.__getitem__)
+        lone.queue = BottleneckQueue(link, self._rate_limit(lone.path, link))
+        self._queues[lone.queue] = None
+        lone.queue.enter(lone, self._bits_left(lone, now), now)
+        self._end_being_alone(lone)
 
     def _dissolve_queue(self, queue: BottleneckQueue, now: float) -> None:
         """Move the members of a queue to the table, where they have no rates until `update_rates`."""

@@ -202,3 +202,11 @@ def test_occupancy_ignores_zero_duration_peaks():
     occupancy.change([0, 1], -1, 3.0)
     assert occupancy.mean_and_max(4.0) == [(0.5, 1), (0.5, 1)]
     assert LinkOccupancy(1).mean_and_max(0.0) == [(0.0, 0)]
+
+
+def test_a_message_that_follows_another_but_for_rounding_does_not_meet_it():
+    run = Run()
+    run.network.send(0, 1, 500)
+    run.at(math.nextafter(0.5, 0), lambda: run.network.send(0, 2, 500))
+    run.finish(2.0)
+    assert run.occupancy.mean_and_max(2.0)[0] == (pytest.approx(0.5), 1)
