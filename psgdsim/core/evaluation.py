@@ -259,12 +259,18 @@ class Evaluator:
     def _sum_metrics(self) -> Any:
         model = self.model
 
-        def sum_metrics(params: Params, inputs: Array, targets: Array) -> tuple[Any, Any]:
-            outputs = model.apply(params, inputs)
+        def sum_scores(outputs: Array, targets: Array) -> tuple[Any, Any]:
             correct = 0 if model.is_correct is None else jnp.sum(model.is_correct(outputs, targets))
             return jnp.sum(model.loss(outputs, targets)), correct
 
-        return cached_jit(model, sum_metrics)
+        def sum_metrics(params: Params, inputs: Array, targets: Array) -> tuple[Any, Any]:
+            return sum_scores(model.apply(params, inputs), targets)
+
+        if not model.is_opaque:
+            return cached_jit(model, sum_metrics)
+        # jax keeps no program with a callback on disk, so that program should have nothing else to compile.
+        apply, scores = cached_jit(model, model.apply), cached_jit(model, sum_scores)
+        return lambda params, inputs, targets: scores(apply(params, inputs), targets)
 
     # --- metrics of the model ---------------------------------------------------------------------------------
 

@@ -41,7 +41,7 @@ from psgdsim.sim.values import Value, ValueBackend
 from psgdsim.sim.values.async_torch import AsyncTorchBackend
 from psgdsim.sim.values.eager import EagerBackend
 from psgdsim.sim.values.evaluations import SimEvaluations
-from psgdsim.sim.values.fork_pool import num_processes, use_fork_pool
+from psgdsim.sim.values.fork_pool import may_reorder_calls, num_processes, use_fork_pool
 from psgdsim.sim.values.parallel import ParallelBackend
 from psgdsim.sim.values.shapes import ShapeBackend
 from psgdsim.sim.values.tape.backend import TapeBackend
@@ -55,8 +55,9 @@ def _choose_backend(experiment: Experiment) -> ValueBackend:
     # An announced round already runs in the background.
     if not fast_paths.SIDE_BY_SIDE.applies(experiment) or task.model.own_round is not None:
         return EagerBackend()
-    num = min(num_processes(task.model.host), experiment.world_size)
-    return AsyncTorchBackend(num) if num > 1 else ParallelBackend()
+    if experiment.world_size > 1 and may_reorder_calls(task.model.host):  # one core still gathers short calls
+        return AsyncTorchBackend(min(num_processes(task.model.host), experiment.world_size))
+    return ParallelBackend()
 
 
 class Simulation:

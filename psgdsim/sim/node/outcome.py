@@ -120,7 +120,7 @@ def _fast_path_names(run: _OutcomeContext) -> list[str]:
     values = run.values
     if isinstance(values, TapeBackend):
         used.add(fast_paths.TAPE)
-    if isinstance(values, AsyncTorchBackend) or (isinstance(values, ParallelBackend) and values.is_parallel):
+    if isinstance(values, AsyncTorchBackend | ParallelBackend) and values.is_parallel:
         used.add(fast_paths.SIDE_BY_SIDE)
     return fast_paths.ordered_names(used)
 

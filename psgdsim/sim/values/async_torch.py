@@ -72,6 +72,7 @@ class AsyncTorchBackend(EagerBackend):
 
     def __init__(self, num_threads: int) -> None:
         super().__init__()
+        self.is_parallel = num_threads > 1
         self._num_threads = num_threads
         self._threads = ThreadPoolExecutor(num_threads, "gradient")
         self._shapes = ShapeBackend()

@@ -55,9 +55,14 @@ def requested_processes() -> int | None:
     return int(text) if text else None
 
 
+def may_reorder_calls(host: HostExecutor | None) -> bool:
+    """Return whether a host's calls give the same results in any order and process."""
+    return host is not None and bool(host.can_fork or host.start_process) and jax.default_backend() == "cpu"
+
+
 def num_processes(host: HostExecutor | None) -> int:
     """Return how many calls of a host the cores allow at once."""
-    if host is None or not (host.can_fork or host.start_process) or jax.default_backend() != "cpu":
+    if host is None or not may_reorder_calls(host):
         return 1
     return requested_processes() or max(1, core_budget() // host.num_threads)
 
