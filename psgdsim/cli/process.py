@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import atexit
 import gc
-import os
 import sys
 from typing import Final
 
@@ -16,7 +15,6 @@ def tune_process() -> None:
     """Make the start and the exit of this process quicker."""
     young, middle, _ = gc.get_threshold()
     gc.set_threshold(young, middle, FULL_COLLECTION_THRESHOLD)
-    os.environ.setdefault("PYDANTIC_DISABLE_PLUGINS", "1")  # the search for them reads every installed package
     atexit.register(_skip_last_collection)  # the first to register is the last to run
 
 

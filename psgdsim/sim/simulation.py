@@ -184,6 +184,7 @@ class Simulation:
 
     def run(self, *, keeps_series: bool = True) -> Outcome:
         """Run all programs to the end, or until one fails; the links' time series can cost a third of a run."""
+        keeps_series &= not self.experiment.defers_timeline
         if not keeps_series:
             self.cluster.link_stats.series.edge = math.inf
         with reduced_gc(self.experiment.num_ranks), use_fork_pool(self._host) as simulating:

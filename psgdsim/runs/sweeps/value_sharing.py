@@ -42,7 +42,7 @@ class ValueSharingScheduler:
             self._sources[job.values_key] = None if error else self._folder / job.name
 
     def next_job(self, waiting: Iterable[SweepJob], running: Iterable[SweepJob]) -> SweepJob | None:
-        """Return the first job whose values no running job is about to compute, and if possible whose clock none has."""
+        """Return the first job whose values no running job is about to compute; if possible, with another clock."""
         running = list(running)
         busy = {job.values_key for job in running} - self._sources.keys()
         taken = {job.reused_run.clock for job in running} - {""}

@@ -9,7 +9,7 @@ from typing import Any, Final, Protocol
 from psgdsim.base import rng
 from psgdsim.base.arrays.per_rank import pick
 from psgdsim.base.lazy import jax
-from psgdsim.base.types import Key, Array, Payload, PyTree
+from psgdsim.base.types import Array, Key, Payload, PyTree
 from psgdsim.base.xla.jit import cached_jit, lazy_jit
 from psgdsim.codecs.base import Codec
 from psgdsim.codecs.shapes import has_only_floats
