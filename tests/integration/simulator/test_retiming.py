@@ -14,7 +14,7 @@ import psgdsim
 from psgdsim.runs import strategy_workload
 from psgdsim.runs.reused_run import TaskCache
 from psgdsim.runs.sweeps.plan import plan
-from psgdsim.runs.sweeps.value_sharing import group_by_values
+from psgdsim.runs.sweeps.value_sharing import group_jobs
 
 SLOW = {"topology": star("1 Mbit/s", "3 ms", multicast="native")}
 EVERYTHING = {"every": "2 steps", "metrics": ["f1"], "per_worker": True, "at_start": True, "keep_best": "test_loss"}
@@ -83,7 +83,7 @@ def test_another_scenario_does_not_get_the_task_of_the_previous_run(tiny, tmp_pa
 
 def test_jobs_with_the_same_values_run_in_a_row(tiny):
     jobs, _ = plan(tiny, {"topology.bandwidth": ["1 Mbit/s", "1 Gbit/s"]}, 2, "sim")
-    assert group_by_values(jobs) == [jobs[0], jobs[2], jobs[1], jobs[3]]
+    assert group_jobs(jobs) == [jobs[0], jobs[2], jobs[1], jobs[3]]
 
 
 @pytest.mark.real
