@@ -202,7 +202,7 @@ def _other_no_shortcut_key(experiment: Experiment, routes: GroupRouteCache, exch
         return "timed_as with faults or on_peer_loss"
     if any(isinstance(change, BackgroundLoad) for change in experiment.changes):
         return "changes"
-    if exchange.is_multicast and experiment.topology.multicast != "unicast":
+    if routes.shares_copies(exchange):
         return "topology.multicast"
     # A few members tell whether the links form a star; all of them would take a quadratic time.
     sample = exchange.ranks[:: max(1, len(exchange.ranks) // FEW_MEMBERS)]

@@ -113,7 +113,7 @@ class CollectiveDispatcher:
         return [partial(AnalyticAllToAll, self._run, self.routes, exchange, tag, stage) for stage in stages]
 
     def _fit_star(self, exchange: CollectiveSpec, stages: Sequence[AllToAllStage]) -> bool:
-        if exchange.is_multicast and self._network.topology.multicast != "unicast":
+        if self.routes.shares_copies(exchange):
             return False
         star = self.routes.star(exchange.ranks)
         return star is not None and all(star.ends_together(self.routes.nbits(stage)) for stage in stages)

@@ -40,6 +40,10 @@ class GroupRouteCache:
         self._clear_if_stale()
         return self._stars(ranks)
 
+    def shares_copies(self, exchange: CollectiveSpec) -> bool:
+        """Return whether several receivers share one copy of a message on a link, which no model covers."""
+        return exchange.is_multicast and self._network.topology.multicast != "unicast"
+
     def ring_model(self, exchange: CollectiveSpec, routes: RingRoutes, frames: Ints) -> RingModel:
         """Return the model of a ring, given the sizes of each member's first message."""
         nbits = self._network.nbits(frames[:, 0])

@@ -154,6 +154,13 @@ def test_a_run_of_single_messages_names_their_key_and_number(changes, key):
     assert line.endswith(" min")
 
 
+def test_a_broadcast_by_native_multicast_is_named_as_slow():
+    broadcast = {"strategy": {"kind": "all_reduce", "algorithm": "broadcast"}, "world_size": 128, "max_steps": 300}
+    native = {"topology": {"kind": "star", "bandwidth": "1 Gbit/s", "latency": "1 ms", "multicast": "native"}}
+    line = slow_run_notice(build(from_dict(JOB | TRAINED | broadcast | native)), "")
+    assert line.startswith("because of topology.multicast, this run simulates")
+
+
 def test_the_forecast_comes_before_the_first_step_and_only_in_slow_runs(monkeypatch):
     assert slow_run_notice(build(from_dict(JOB | TRAINED | {"world_size": 128, "max_steps": 100})), "") is None
     monkeypatch.setattr("psgdsim.sim.forecast.SLOW_RUN_SECONDS", 0.0)

@@ -26,4 +26,4 @@ def test_words_with_spaces_are_quoted(is_windows, quote, tmp_path, monkeypatch, 
         with pytest.raises(Interrupted) as raised:
             output.finish(replace(run, error=Interrupted(2)), is_json=False)
     assert raised.value.__notes__[-1].endswith(resume)
-    assert f"psgdsim report {quote}my run{quote}" in capsys.readouterr().out
+    assert f"psgdsim explain {quote}my run{quote}" in capsys.readouterr().out
