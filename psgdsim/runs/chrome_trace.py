@@ -15,7 +15,6 @@ from typing import Any, Final
 
 import msgspec
 
-from psgdsim.base.io.digits import shortest_float32
 from psgdsim.core.delay_causes import split_delay_name
 from psgdsim.core.timeline_budget import TIMELINE_EVENTS
 from psgdsim.core.trace import LONG_RUN_STEPS, RankReport, TraceEvent
@@ -120,11 +119,9 @@ def _sort_key(row: Mapping[str, Any]) -> tuple[float, bool]:
 def _counter_events(report: RankReport, min_stride: int) -> Iterator[dict[str, Any]]:
     """Yield the counter events for a rank's loss, bytes and staleness; long runs are subsampled."""
     stride = len(report.rows) // _NUM_SAMPLES if len(report.rows) > LONG_RUN_STEPS else 1
-    steps = report.rows[:: max(stride, min_stride)]
-    losses = shortest_float32([step.get("loss") for step in steps])  # as in steps.csv
-    for step, loss in zip(steps, losses, strict=True):
+    for step in report.rows[:: max(stride, min_stride)]:
         for column, (name, unit) in _COUNTERS.items():
-            if (value := loss if column == "loss" else step.get(column)) is not None and math.isfinite(value):
+            if (value := step.get(column)) is not None and math.isfinite(value):
                 time = _to_microseconds(round(step["time"] * 1e9))
                 yield {"ph": "C", "pid": report.rank, "tid": 0, "name": name, "ts": time, "args": {unit: value}}
 

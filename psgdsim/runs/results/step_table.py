@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from functools import partial
+from collections.abc import Iterable, Sequence
 from operator import itemgetter
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from psgdsim.base.io.csv_files import write_table
-from psgdsim.base.io.digits import rounded, shortest_float32
 from psgdsim.base.io.row_file import Row
 from psgdsim.base.io.row_series import chain_rows, sorted_table
+from psgdsim.base.lazy import np
 from psgdsim.core.columns import ACTIVITIES, STEP_COLUMNS
 from psgdsim.core.trace import Outcome
 
@@ -22,8 +21,13 @@ DURATION_DECIMALS: Final = 9
 def write_steps(path: Path, outcome: Outcome) -> None:
     """Write the table of a run's steps."""
     columns, rows = ordered_steps(outcome)
-    durations = {f"{activity}_s": partial(rounded, decimals=DURATION_DECIMALS) for activity in ACTIVITIES}
-    write_table(path, list(dict.fromkeys([*STEP_COLUMNS, *columns])), rows, {**durations, "loss": shortest_float32})
+    durations = {f"{activity}_s": _rounded for activity in ACTIVITIES}
+    write_table(path, list(dict.fromkeys([*STEP_COLUMNS, *columns])), rows, durations)
+
+
+def _rounded(cells: Sequence[Any]) -> Sequence[Any]:
+    numbers = (np.round(np.array(cells, float), DURATION_DECIMALS) + 0.0).tolist()  # the sum has no -0.0
+    return [None if cell is None else number for cell, number in zip(cells, numbers, strict=True)]
 
 
 def ordered_steps(outcome: Outcome) -> tuple[list[str], Iterable[Row]]:

@@ -74,7 +74,7 @@ def test_a_tensor_of_a_small_model_gets_another_column_too(is_lock_step, tmp_pat
     keys = {"timed_as": {"parameters": 16, "layers": 1, "width": 16}}
     steps = run(tmp_path, keys, name="samples", is_tensor=True, is_lock_step=is_lock_step).steps
     assert steps["samples"].tolist() == [BATCH] * len(STEPS)
-    assert steps["recorded_samples"].astype("float32").tolist() == steps["loss"].astype("float32").tolist()
+    assert steps["recorded_samples"].tolist() == steps["loss"].tolist()
 
 
 def test_a_data_frame_has_no_column_twice(tmp_path):
