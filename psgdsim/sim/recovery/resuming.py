@@ -27,8 +27,11 @@ from psgdsim.sim.values.shapes import ShapeBackend
 from psgdsim.sim.values.tape.backend import TapeBackend
 from psgdsim.sim.values.vectorized import VectorizedBackend
 
-CALLS_VERSION: Final = 3
-"""The version of the calls that simulated programs make; raise it with any change of their number or order."""
+CALLS_VERSION: Final = 2
+"""The version of the calls that simulated programs make. Raising it makes every stored simulation start over.
+
+A change for only some strategies needs none if it alters the kinds or number of calls: their checksum tells.
+"""
 
 _CALLS_KEY: Final = "calls"
 """The key of `CALLS_VERSION` in a checkpoint."""
@@ -66,7 +69,8 @@ def no_replay_reason(saved: RunState) -> str:
 
 def has_different_calls(saved: RunState) -> bool:
     """Return whether a checkpoint names its tensors by calls that programs no longer make."""
-    return bool(saved.ranks[0].get(_CALLS_KEY) != CALLS_VERSION)
+    is_of_arrivals_first = "updates" in saved.ranks[0]  # that engine, up to 0.27, ran no programs
+    return is_of_arrivals_first or bool(saved.ranks[0].get(_CALLS_KEY) != CALLS_VERSION)
 
 
 def has_different_timing(saved: RunState, experiment: Experiment) -> bool:

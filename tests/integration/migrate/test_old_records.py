@@ -20,7 +20,7 @@ from psgdsim.real import record_format
 UNFUSED = Path(__file__).parent / "unfused_records"
 
 
-@pytest.mark.parametrize("name", ["fedavg", "local_sgd", "all_reduce"])
+@pytest.mark.parametrize("name", ["fedavg", "all_reduce"])
 def test_a_record_of_the_first_releases_names_its_commit(name):
     entries = [
         entry for file in record_format.record_files(UNFUSED / name).values() for entry in record_format.read(file)
@@ -28,6 +28,10 @@ def test_a_record_of_the_first_releases_names_its_commit(name):
     assert (entries[0].call, entries[-1].call) == ("begin", "end")
     with pytest.raises(PsgdsimError, match=r"psgdsim 0\.1\.0 \(commit bba5c55\) wrote this record"):
         psgdsim.replay(UNFUSED / name)
+
+
+def test_local_steps_of_the_first_releases_are_replayed():
+    assert psgdsim.replay(UNFUSED / "local_sgd").is_complete
 
 
 @pytest.mark.parametrize(

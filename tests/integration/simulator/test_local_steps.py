@@ -131,8 +131,11 @@ def test_a_new_field_of_the_task_turns_fusing_off_once_it_is_set(strategy, monke
         assert (experiment.task.apply in kernels) is bool(new)
 
 
+CURRENT = {"calls": CALLS_VERSION}
+
+
 @FUSING
-@pytest.mark.parametrize("marks", [{"calls": CALLS_VERSION}, {"calls": CALLS_VERSION + 1}, {}], ids=str)
+@pytest.mark.parametrize("marks", [CURRENT, {"calls": CALLS_VERSION + 1}, {}, CURRENT | {"updates": {}}], ids=str)
 def test_a_checkpoint_of_other_calls_is_computed_from_the_start(strategy, marks, tmp_path):
     scenario, folder = SCENARIO | {"strategy": strategy, "checkpoint": {"every": "1 steps"}}, tmp_path / "cut"
     whole = psgdsim.run(scenario, out=tmp_path / "whole")
@@ -144,8 +147,6 @@ def test_a_checkpoint_of_other_calls_is_computed_from_the_start(strategy, marks,
     for step in (2, 3):
         said = []
         run = psgdsim.resume(folder, overrides=f"max_steps={step}", announce=said.append)
-        assert any("computed from the start" in line for line in said) is (
-            step == 2 and marks.get("calls") != CALLS_VERSION
-        )
+        assert any("computed from the start" in line for line in said) is (step == 2 and marks != CURRENT)
     assert run.summary["params_sha256"] == whole.summary["params_sha256"]
     assert (folder / "steps.csv").read_bytes() == (whole.folder / "steps.csv").read_bytes()
