@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Annotated, Any, Final, Literal, NamedTuple
 
-from pydantic import Discriminator, Field, Tag, model_validator
+from pydantic import ConfigDict, Discriminator, Field, Tag, model_validator
 
 from psgdsim.base import rng
 from psgdsim.base.lazy import jax, jnp, np
@@ -68,6 +68,8 @@ class Privacy(Settings):
     Source: McMahan et al., "Learning Differentially Private Recurrent Language Models", ICLR 2018, arXiv 1710.06963,
     algorithm 1 with FlatClip, the fixed denominator and equal weights.
     """
+
+    model_config = ConfigDict(defer_build=False)  # or `help` would show no parameters
 
     clip: _Clip = Field(description="the largest L2 norm of an update, or {quantile: 0.5} to adapt it.")
     noise: NonNegative | None = Field(None, description="the noise multiplier: its standard deviation divided by clip.")
