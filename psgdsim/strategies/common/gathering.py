@@ -33,6 +33,8 @@ def all_gather_coder(
     has_alike_payloads = coding.codec.has_fixed_size and len(senders) == node.world_size
     if has_alike_payloads and not coding.codec.is_identity:  # plain updates must get the bits of `Task.weighted_sum`
         return StackedGatherCoder(node, coding, rows)
+    if coding.codec.is_on_host and coding.codec.unpack is None:
+        return HostGatherCoder(node, task, coding, rows, senders)
     return ListedGatherCoder(node, task, coding, rows, senders)
 
 
@@ -48,8 +50,7 @@ class ListedGatherCoder(Stateful):
         self._task = task
         self._coding = coding
         self._senders = list(senders)
-        total = sum(rows)
-        self._shares = [rows[rank] / total for rank in senders]
+        self._rows = tuple(rows)
 
     async def start(self, like: PyTree) -> None:
         """Initialize the codec states for pytrees shaped like `like`."""
@@ -79,7 +80,23 @@ class ListedGatherCoder(Stateful):
             update, decoders[rank] = await self._node.compute(self._coding.decode, payload, self._decoders[rank], like)
             updates.append(update)
         self._decoders = decoders
-        return await self._node.compute(self._task.weighted_sum, self._shares, updates)
+        total = sum(self._rows)
+        shares = [self._rows[rank] / total for rank in self._senders]
+        return await self._node.compute(self._task.weighted_sum, shares, updates)
+
+
+class HostGatherCoder(ListedGatherCoder):
+    """A `MeanCoder` for a codec on the host, which decodes all payloads in one call that the ranks have in common."""
+
+    async def decode(self, payloads: Sequence[Payload]) -> Any:
+        """Return the mean, given the payloads of all senders."""
+        like, self._update = self._update, None
+        decode_mean = _host_mean_decoder(self._coding)
+        shares = _shares(self._rows, tuple(self._senders))
+        states = [self._decoders[rank] for rank in self._senders]
+        mean, states = await self._node.compute(decode_mean, shares, list(payloads), states, like)
+        self._decoders = dict(zip(self._senders, states, strict=True))
+        return mean
 
 
 class StackedGatherCoder(Stateful):
@@ -91,7 +108,7 @@ class StackedGatherCoder(Stateful):
     def __init__(self, node: Node, coding: CodecKernels, rows: Sequence[int]) -> None:
         self._node = node
         self._coding = coding
-        self._shares = _shares(tuple(rows))
+        self._shares = _shares(tuple(rows), range(len(rows)))
         self._decode_mean = _mean_decoder(coding)
         self._decoders: Any = None
         self._stacked: Any = None
@@ -140,9 +157,9 @@ class StackedGatherCoder(Stateful):
 
 
 @functools.lru_cache(maxsize=256)
-def _shares(rows: tuple[int, ...]) -> Any:
-    """Return each rank's weight, in one array for all ranks."""
-    shares = (np.array(rows) / sum(rows)).astype(np.float32)
+def _shares(rows: tuple[int, ...], senders: tuple[int, ...] | range) -> Any:
+    """Return each sender's weight, in one array for all ranks."""
+    shares = (np.array(rows)[list(senders)] / sum(rows)).astype(np.float32)
     shares.flags.writeable = False
     return shares
 
@@ -177,6 +194,24 @@ def _mean_decoder(coding: CodecKernels) -> Kernel:
         return len(shares), (*rows, like)
 
     return replace(decode, function=RepeatedFunction(cached_jit(coding.codec, decode_mean), decode, single_calls))
+
+
+@functools.lru_cache(maxsize=256)
+def _host_mean_decoder(coding: CodecKernels) -> Kernel:
+    """Like `_mean_decoder`, for lists of payloads and states."""
+    decode = coding.decode
+
+    def decode_mean(shares: Any, payloads: list[Payload], states: list[Any], like: PyTree) -> tuple[Any, Any]:
+        decoded = [decode.function(*pair, like) for pair in zip(payloads, states, strict=True)]
+        updates, new_states = zip(*decoded, strict=True)
+        return trees.weighted_sum(shares, updates), list(new_states)
+
+    def single_calls(shares: Any, payloads: list[Payload], states: list[Any], like: PyTree) -> tuple[int, Any]:
+        # A call on the host takes a time by its bytes, so one call with all bytes stands for calls of unlike sizes.
+        updates = jax.tree.map(lambda leaf: trees.shape_struct((len(shares), *leaf.shape), leaf.dtype), like)
+        return 1, (payloads, states, updates)
+
+    return replace(decode, function=RepeatedFunction(decode_mean, decode, single_calls))
 
 
 def _reads_template(decode: Kernel, payload: Payload, state: Any, like: PyTree) -> bool:

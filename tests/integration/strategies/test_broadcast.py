@@ -1,12 +1,15 @@
-"""`broadcast` decodes stacked payloads in one call, with the times and numbers of one call for each payload."""
+"""`broadcast` decodes all payloads in one call, with the times and numbers of one call for each payload."""
 
 from __future__ import annotations
+
+from dataclasses import replace
 
 import numpy as np
 import pytest
 from builders.scenarios import sized_scenario, small_scenario
 
 from psgdsim import scenario
+from psgdsim.codecs import flat, on_host
 from psgdsim.core import run_checkpoints
 from psgdsim.scenario.experiment import build
 from psgdsim.sim.node.sim_node import SimNode
@@ -19,9 +22,28 @@ TOP_K = {"kind": "top_k", "ratio": 0.25}
 STAR = {"kind": "star", "bandwidth": "1 Gbit/s", "latency": "50 us"}
 
 
-def experiment(**changes):
+class Differences:
+    """A codec whose payloads have unlike sizes, and whose decoder has a state."""
+
+    def __init__(self):
+        self.known = 0
+
+    def encode(self, update):
+        indices = np.flatnonzero(np.random.rand(update.size) < 0.5)
+        payload = indices, (update - self.known)[indices]
+        self.decode(payload, np.zeros_like(update))
+        return payload
+
+    def decode(self, payload, like):
+        like[payload[0]] = payload[1]
+        self.known = self.known + like
+        return self.known
+
+
+def experiment(*, is_on_host=False, **changes):
     given = {"world_size": 3, "max_steps": 4, "topology": STAR, "codec": {"kind": "ef21", "codec": TOP_K}, **changes}
-    return build(scenario.from_dict(small_scenario(compute={"kind": "exponential", "mean": "1 ms"}, **given)))
+    built = build(scenario.from_dict(small_scenario(compute={"kind": "exponential", "mean": "1 ms"}, **given)))
+    return replace(built, task=replace(built.task, codec=flat(on_host(Differences)))) if is_on_host else built
 
 
 def decode_in_turn(monkeypatch, task):
@@ -29,11 +51,13 @@ def decode_in_turn(monkeypatch, task):
         return gathering.ListedGatherCoder(node, task, coding, rows, range(node.world_size))
 
     monkeypatch.setattr(gathering, "StackedGatherCoder", listed)
+    monkeypatch.setattr(gathering, "HostGatherCoder", gathering.ListedGatherCoder)
 
 
 @pytest.mark.parametrize("rate", ["auto", "10 MB/s"])
-def test_one_call_takes_the_time_of_all_and_gives_their_mean(rate, monkeypatch):
-    run = experiment(codec_rate=rate)
+@pytest.mark.parametrize("is_on_host", [False, True])
+def test_one_call_takes_the_time_of_all_and_gives_their_mean(is_on_host, rate, monkeypatch):
+    run = experiment(is_on_host=is_on_host, codec_rate=rate)
     stacked = Simulation(run).run()
     decode_in_turn(monkeypatch, run.task)
     listed = Simulation(run).run()
@@ -41,7 +65,7 @@ def test_one_call_takes_the_time_of_all_and_gives_their_mean(rate, monkeypatch):
     assert stacked.reports[0].seconds["encode"] > 0
     assert stacked.reports[0].sent_nbytes == listed.reports[0].sent_nbytes
     for name, leaf in stacked.models[0].items():
-        np.testing.assert_allclose(leaf, listed.models[0][name], atol=1e-6)
+        np.testing.assert_allclose(leaf, listed.models[0][name], rtol=0, atol=0 if is_on_host else 1e-6)
 
 
 @pytest.mark.parametrize("was_stacked", [False, True])
@@ -57,10 +81,11 @@ def test_a_checkpoint_resumes_with_either_form_of_decoders(was_stacked, monkeypa
         np.testing.assert_allclose(resumed[0][0][name], leaf, atol=1e-6)
 
 
-def test_the_ranks_share_each_decoding(monkeypatch):
+@pytest.mark.parametrize("is_on_host", [False, True])
+def test_the_ranks_share_each_decoding(is_on_host, monkeypatch):
     names, run = [], eager.KernelCallCache._run
     monkeypatch.setattr(eager.KernelCallCache, "_run", lambda *each: names.append(each[0]._kernel.name) or run(*each))
-    Simulation(experiment()).run()
+    Simulation(experiment(is_on_host=is_on_host)).run()
     assert names.count("decode") == 4
 
 
