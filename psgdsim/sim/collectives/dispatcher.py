@@ -90,7 +90,10 @@ class CollectiveDispatcher:
         return self._run_stages(call, node, position, snapshot(value)) if call.stages else None
 
     def _is_global(self, node: RankProcess, exchange: CollectiveSpec) -> bool:
-        return node.rank in self._blocking_ranks and len(exchange.ranks) >= len(self._run.members.workers)
+        return node.rank in self._blocking_ranks and self._has_all_workers(exchange)
+
+    def _has_all_workers(self, exchange: CollectiveSpec) -> bool:
+        return len(exchange.ranks) >= len(self._run.members.workers)
 
     def _stage_factories(
         self, node: RankProcess, exchange: CollectiveSpec, value: Payload, tag: str
@@ -99,7 +102,8 @@ class CollectiveDispatcher:
         num = len(exchange.ranks)
         if exchange.chunk is not None:
             return [partial(self._create_chunked_ring, exchange, tag)]
-        is_plain = self._has_steady_links and self._is_global(node, exchange) and not node.log.has_timeline
+        is_alone = node.rank in self._blocking_ranks or not node.jobs
+        is_plain = self._has_steady_links and is_alone and self._has_all_workers(exchange) and not node.log.has_timeline
         min_members = 3 if is_plain else FEW_MEMBERS + 1
         if num < min_members or self._network.slow_start is not None:
             return []

@@ -84,6 +84,17 @@ def test_a_sample_of_many_workers_has_the_whole_critical_path(strategy, monkeypa
     assert gradients_on_path() == (400, pytest.approx(nanoseconds, rel=1e-6))
 
 
+def test_a_users_ring_sends_single_messages_only_for_the_timeline():
+    own = {"plugins": ["own_parts.naive_methods"], "strategy": {"kind": "naive_diloco", "period": 1}, "max_steps": 8}
+    cut = run_sim(replace(build(from_dict(RING | own)), timeline_events=300))
+    full = run_sim(build(from_dict(RING | own | {"trace": "full"})))
+    assert (cut.ways, full.ways) == (["shortcuts"], [])
+    assert cut.time == pytest.approx(full.time, rel=1e-12)
+    assert [(each.sent_nbytes, each.digest) for each in cut.reports] == [
+        (each.sent_nbytes, each.digest) for each in full.reports
+    ]
+
+
 def test_the_awaited_workers_of_a_long_sample_count_against_the_budget():
     experiment = build(from_dict(RING | SIZED | {"world_size": 4096, "max_steps": 300}))
     outcome = run_sim(replace(experiment, timeline_events=100_000, fills_timeline=True))
