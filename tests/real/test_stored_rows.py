@@ -7,6 +7,7 @@ import sys
 import time
 from pathlib import Path
 
+import numpy as np
 import pytest
 from builders.scenarios import PATIENT, small_scenario, star
 
@@ -34,12 +35,12 @@ def test_a_checkpoint_of_format_2_resumes_with_its_rows_and_the_next_has_only_a_
         tmp_path,
         filter="data",
     )
-    before = lines(tmp_path)
+    before = psgdsim.load_run(tmp_path).steps
     summary = psgdsim.load_run(tmp_path).summary | {"machines": [f"10.0.0.{n} (node{n}, process 7)" for n in (1, 2)]}
     (tmp_path / "summary.json").write_text(json.dumps(summary))
     run = psgdsim.resume(tmp_path, overrides="max_steps=12")
     assert any("was on 2 machines, and continues on this one" in line for line in run.summary["remarks"])
-    assert lines(tmp_path)[: len(before)] == before
+    np.testing.assert_equal({name: column[: len(before[name])] for name, column in run.steps.items()}, before)
     assert run.steps["step"].tolist() == [step for step in range(1, 13) for _ in range(2)]
     assert [row["step"] for row in run_checkpoints.load(tmp_path, 12).ranks[1]["log"]["rows"]] == [12]
 

@@ -15,13 +15,13 @@ from psgdsim.core.columns import ACTIVITIES, STEP_COLUMNS
 from psgdsim.core.trace import Outcome
 
 DURATION_DECIMALS: Final = 9
-"""The time of an activity is written in whole nanoseconds, as on the timeline; the end of a step has all digits."""
+"""A simulated activity's time is written in whole nanoseconds, as on the timeline; a step's end has all digits."""
 
 
-def write_steps(path: Path, outcome: Outcome) -> None:
-    """Write the table of a run's steps."""
+def write_steps(path: Path, outcome: Outcome, *, is_simulated: bool) -> None:
+    """Write the table of a run's steps; measured times stay as they are, since nothing can compute them again."""
     columns, rows = ordered_steps(outcome)
-    durations = {f"{activity}_s": _rounded for activity in ACTIVITIES}
+    durations = {f"{activity}_s": _rounded for activity in ACTIVITIES} if is_simulated else {}
     write_table(path, list(dict.fromkeys([*STEP_COLUMNS, *columns])), rows, durations)
 
 
