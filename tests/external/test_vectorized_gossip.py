@@ -36,6 +36,6 @@ def test_gossip_equals_a_plain_loop_in_pytorch():
         (34 * torch.nn.functional.cross_entropy(logits.flatten(0, 1), targets[ids].flatten().long())).backward()
         replicas = [((x.roll(1, 0) + x + x.roll(-1, 0)) / 3 - 0.1 * x.grad).detach() for x in replicas]
     outcome = run_sim(experiment)
-    assert outcome.ways == ["vectorized", "group clock"]
+    assert outcome.ways == ["vectorized", "group clock", "tape"]
     for got, expected in zip(jax.tree.leaves(outcome.models), replicas, strict=True):
         np.testing.assert_allclose(got, expected.mean(0), atol=1e-6)

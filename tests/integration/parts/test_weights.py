@@ -227,7 +227,7 @@ def test_only_trained_parameters_are_sent_and_saved(tiny, file, tmp_path):
 def test_many_ranks_train_adapters_alike_in_each_engine(strategy, tiny, file, tmp_path):
     scenario = changed(tiny, weights=file, lora=LORA) | {"world_size": 66, "max_steps": 2, "strategy": strategy}
     fast, exact = (psgdsim.run(scenario | {"execution": way}, out=tmp_path / way) for way in ("batched", "exact"))
-    assert fast.summary["engine"] != exact.summary["engine"]
+    assert fast.summary["ways"] != exact.summary["ways"]
     for name, array in exact.params.items():
         np.testing.assert_allclose(fast.params[name], array, atol=1e-4)
 
