@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Sequence
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from psgdsim.core.network_model import TcpModel
 from psgdsim.topologies.base import Topology
+
+MAX_KINDS: Final = 1024
+"""The most kinds of routes whose paths are kept; links that change make ever new ones."""
 
 
 class FlowPath(NamedTuple):
@@ -97,13 +100,26 @@ class PathFactory:
         self._latency = latency
         self._tcp = tcp
         self._topology = topology
+        self._alike: dict[tuple[float, ...], FlowPath] = {}  # by the bandwidths and latencies along a route
 
     def between(self, topology: Topology, src: int, dst: int) -> FlowPath:
         """Return the path of a message from host to host, by index."""
         route = topology.route(src, dst)
         if self._tcp is not None and self._tcp.cross_traffic > 0:
             return self.path(route, reverse=topology.route(dst, src))
-        return self.path(route)
+        return self._path_like_others(route)
+
+    def _path_like_others(self, route: tuple[int, ...]) -> FlowPath:
+        """Return `path(route)`, from that of an earlier route over equal links; large networks have few kinds."""
+        if len(set(route)) < len(route):
+            return self.path(route)
+        has_no_tcp = self._topology is not None and is_between_devices(self._topology, route)
+        kind = has_no_tcp, *map(self._bandwidth.__getitem__, route), *map(self._latency.__getitem__, route)
+        if (alike := self._alike.get(kind)) is None:
+            if len(self._alike) >= MAX_KINDS:
+                self._alike.clear()
+            alike = self._alike[kind] = self.path(route)
+        return FlowPath(route, route, *alike[2:])
 
     def path(self, route: Iterable[int], reverse: Iterable[int] = (), latency: float | None = None) -> FlowPath:
         """Return the path of a message; by default `latency` is the sum over the route [s].
