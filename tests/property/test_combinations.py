@@ -28,6 +28,7 @@ from draws.ignored_keys import OF_SCENARIO, ignored_keys
 from draws.survival import may_fail
 from harness.stopped_runs import even_if_stopped
 from instruments.early_storage import store_early
+from instruments.in_process_sweeps import sweep_in_process
 from instruments.run_folders import assert_same_results, retimed
 
 import psgdsim
@@ -87,8 +88,11 @@ class Case:
 
     @property
     def is_excused(self) -> bool:
-        """Whether the run failed from a loss that it need not survive, or because it diverged."""
-        return may_fail(self.scenario, self.plain.error) or "NaN or infinity" in str(self.plain.error)
+        """Whether the run failed from a loss that it need not survive, diverged, or has no matrix for `timed_as`."""
+        error = str(self.plain.error)
+        has_no_matrix = self.scenario["model"]["kind"] == "quadratic" and "power_sgd" in str(self.scenario.get("codec"))
+        is_unlike = has_no_matrix and "expected the same operations with both models" in error
+        return may_fail(self.scenario, self.plain.error) or "NaN or infinity" in error or is_unlike
 
 
 def _assert_same_course(got: psgdsim.RunResult, expected: psgdsim.RunResult, tolerance: float = 1e-6) -> None:
@@ -270,6 +274,26 @@ def _check_retiming(case: Case) -> None:
             assert_same_results(retimed(case.scenario | changes, case.plain.folder, case.folder / "retimed"), full)
 
 
+def _check_rates(case: Case, monkeypatch: pytest.MonkeyPatch) -> None:
+    """In a sweep over rates, a run that may repeat another's tape and defer its timeline equals a single run."""
+    rate = case.scenario["optimizer"].get("learning_rate")
+    if rate is None or case.plain.summary["params_sha256"] is None:
+        return
+    scenario = case.scenario | {"execution": "batched"}
+    with monkeypatch.context() as patch:
+        patch.setattr(engines, "pays_off", lambda *_: True)
+        sweep_in_process(patch)
+        sweep = psgdsim.sweep(scenario, {"optimizer.learning_rate": [rate, rate / 2]}, out=case.folder / "rates")
+        alone = case.run(
+            "half_rate", execution="batched", optimizer=scenario["optimizer"] | {"learning_rate": rate / 2}
+        )
+    if alone.error is not None:
+        assert may_fail(scenario, alone.error) or "NaN or infinity" in str(alone.error)
+        return
+    _assert_same(sweep[1], alone)
+    np.testing.assert_allclose(sweep[1].link_series["nbytes"], alone.link_series["nbytes"], rtol=0, atol=1)
+
+
 def _check_hook(case: Case) -> None:
     """A postprocessor is refused, or it is applied; one that changes nothing changes neither values nor time."""
     experiment, calls = build(from_dict(case.scenario | {"execution": "exact"})), []
@@ -444,6 +468,7 @@ def _check_laws(case: Case, monkeypatch: pytest.MonkeyPatch, capsys: pytest.Capt
     _check_upgrade(case)
     _check_what_if(case)
     _check_retiming(case)
+    _check_rates(case, monkeypatch)
     _check_hook(case)
     _check_keys(case)
     _check_division(case)
