@@ -15,7 +15,7 @@ from psgdsim.scenario.experiment import Experiment
 from psgdsim.sim.clock import VirtualClock
 from psgdsim.sim.ranks.failure import FailureState
 from psgdsim.sim.values.evaluations import SimEvaluations
-from psgdsim.sim.values.tape.recording import Mark, Recording, TapedRun
+from psgdsim.sim.values.tape.recording import RecordedMark, RunRecording, TapedRun
 from psgdsim.sim.values.tracing import trace_kernel
 from psgdsim.strategies.symmetric import has_built_in_programs
 
@@ -37,13 +37,13 @@ class KeptRun:
     """The latest run of a sweep's worker, if it can be repeated at other rates; the caller compares the scenarios."""
 
     def __init__(self) -> None:
-        self._recording: Recording | None = None
-        self._kept: tuple[Recording, Outcome, object] | None = None
+        self._recording: RunRecording | None = None
+        self._kept: tuple[RunRecording, Outcome, object] | None = None
 
     def follow(self, experiment: Experiment, run: TapedRun) -> None:
         """Forget any other run, and record one that is about to start."""
         self._kept = None
-        self._recording = Recording(run, run.tape) if run.tape is not None and may_keep(experiment) else None
+        self._recording = RunRecording(run, run.tape) if run.tape is not None and may_keep(experiment) else None
 
     def keep(self, experiment: Experiment, outcome: Outcome) -> None:
         """Keep the run that has ended, unless its values have had an effect."""
@@ -72,14 +72,14 @@ class KeptRun:
         return outcome
 
 
-def _play(recording: Recording, rate: float, evaluations: SimEvaluations) -> bool:
+def _play(recording: RunRecording, rate: float, evaluations: SimEvaluations) -> bool:
     """Play a recording and evaluate its models; return False at an update that must not be used."""
     failure = FailureState(VirtualClock())
     with route_interrupts(failure.interrupt):
         for observation in recording.play(rate):
             if isinstance(failure.error, Interrupted):
                 raise failure.error
-            if not isinstance(observation, Mark):
+            if not isinstance(observation, RecordedMark):
                 evaluations.add(*observation.arguments)
             elif observation.value.numbers.any():
                 return False

@@ -27,7 +27,7 @@ MAX_CACHED_PATHS: Final = 2**16
 _CARRIERS: dict[str, type[MessageCarrier]] = {"fluid": FluidCarrier, "fifo": StoreAndForward, "ideal": IdealCarrier}
 
 
-class Delivery(Flow, simpy.Event):
+class MessageDelivery(Flow, simpy.Event):
     """A message's flow, as the event that fires when all of it has arrived at `receivers` (host indices).
 
     `receivers` is empty if no host is charged CPU time for the message. `has_burst_left` says that the flow lacks the
@@ -83,14 +83,14 @@ class SimNetwork:
 
     def send(
         self, src: int, dst: int, nbytes: float, routes: Topology | None = None, turns: ReplyTurns | None = None
-    ) -> Delivery:
+    ) -> MessageDelivery:
         """Send one message; the event fires when the whole message has arrived.
 
         `routes` has the same links as `topology`, but possibly different routes. `turns` are those of the sender.
         """
         # Only the paths of the network's own routes are cached.
         path = self.path(src, dst) if routes is None else self._find_path(src, dst, routes)
-        delivery = Delivery(self._env, path, 8.0 * nbytes + self._header_bits, (dst,))
+        delivery = MessageDelivery(self._env, path, 8.0 * nbytes + self._header_bits, (dst,))
         return self._start(delivery, src, 0.0 if turns is None else turns.wait(path, delivery.nbits, self._env.now))
 
     def nbits(self, nbytes: Ints) -> Floats:
@@ -98,9 +98,9 @@ class SimNetwork:
         nbits: Floats = 8.0 * nbytes + self._header_bits
         return nbits
 
-    def send_remainder(self, src: int, dst: int, rest: MessageRemainder) -> Delivery:
+    def send_remainder(self, src: int, dst: int, rest: MessageRemainder) -> MessageDelivery:
         """Carry the rest of a message that a collective has begun without the network."""
-        delivery = Delivery(self._env, self.path(src, dst), rest.nbits, (dst,))
+        delivery = MessageDelivery(self._env, self.path(src, dst), rest.nbits, (dst,))
         delivery.delay = rest.delay
         self._claim_links(delivery)
         self._carrier.start(delivery)
@@ -125,7 +125,9 @@ class SimNetwork:
             return path
         return path._replace(hops=hop_tree(routes))
 
-    def multicast(self, src: int, dsts: Sequence[int], nbytes: float, routes: Topology | None = None) -> Delivery:
+    def multicast(
+        self, src: int, dsts: Sequence[int], nbytes: float, routes: Topology | None = None
+    ) -> MessageDelivery:
         """Send one message to several hosts by native multicast: each link of the tree carries one copy.
 
         The message travels at the rate of the slowest branch, and the event fires when the last bit has reached the
@@ -136,14 +138,14 @@ class SimNetwork:
         latencies = [sum(self.latencies[link] for link in branch) for branch in branches]
         path = self._paths.path(topology.tree(src, dsts), latency=max(latencies, default=0.0))
         nbits = 8.0 * nbytes + self._header_bits
-        return self._start(Delivery(self._env, self._with_hops(path, branches), nbits, dsts), src)
+        return self._start(MessageDelivery(self._env, self._with_hops(path, branches), nbits, dsts), src)
 
-    def send_over_links(self, links: Sequence[int], nbytes: float) -> Delivery:
+    def send_over_links(self, links: Sequence[int], nbytes: float) -> MessageDelivery:
         """Send one message over an explicit list of links, without charging CPU time to any host."""
         path = self._with_hops(self._paths.path(links), [links])
-        return self._start(Delivery(self._env, path, 8.0 * nbytes + self._header_bits), None)
+        return self._start(MessageDelivery(self._env, path, 8.0 * nbytes + self._header_bits), None)
 
-    def cancel(self, delivery: Delivery) -> None:
+    def cancel(self, delivery: MessageDelivery) -> None:
         """Remove a message from the network, so that the delivery event never fires.
 
         Nothing happens if the message has already arrived. The bits that links have carried stay counted.
@@ -155,7 +157,7 @@ class SimNetwork:
             self.claims.remove_message(delivery.path.links)
             self._carrier.cancel(delivery)
 
-    def _start(self, delivery: Delivery, src: int | None, wait: float = 0.0) -> Delivery:
+    def _start(self, delivery: MessageDelivery, src: int | None, wait: float = 0.0) -> MessageDelivery:
         """Put a message on the network, once it has waited `wait` for its sender's turn [s]."""
         now = self._env.now
         if self.slow_start is not None:
@@ -175,15 +177,15 @@ class SimNetwork:
             self._env.call_after(until - now, self._leave_cpu, delivery)
         return delivery
 
-    def _claim_links(self, delivery: Delivery) -> None:
+    def _claim_links(self, delivery: MessageDelivery) -> None:
         self.claims.add_message(delivery.path.links, self._env.now + delivery.delay)
         delivery.is_on_links = True
 
-    def _leave_cpu(self, delivery: Delivery) -> None:
+    def _leave_cpu(self, delivery: MessageDelivery) -> None:
         if not delivery.is_cancelled:
             self._carrier.start(delivery)
 
-    def _send_last_burst(self, delivery: Delivery) -> None:
+    def _send_last_burst(self, delivery: MessageDelivery) -> None:
         assert self._bursts is not None
         delivery.has_burst_left = False
         delivery.nbits = self._bursts.nbits
@@ -233,6 +235,6 @@ class SimNetwork:
         return self._carrier.usage(now)
 
 
-def _hand_over(delivery: Delivery) -> None:
+def _hand_over(delivery: MessageDelivery) -> None:
     if not delivery.is_cancelled:
         delivery.succeed()

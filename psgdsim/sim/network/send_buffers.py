@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import simpy
 
-from psgdsim.sim.network.network import Delivery
+from psgdsim.sim.network.network import MessageDelivery
 
 
 class SendBuffers:
@@ -17,7 +17,7 @@ class SendBuffers:
     def pending_arrival(self, dst: int) -> simpy.Event | None:
         """Return the arrival that the next message to a peer must wait for, if any."""
         arrival = self._arrivals.get(dst)
-        is_lost = isinstance(arrival, Delivery) and arrival.is_cancelled  # with a former process of this rank
+        is_lost = isinstance(arrival, MessageDelivery) and arrival.is_cancelled  # with a former process of this rank
         return None if arrival is None or arrival.processed or is_lost else arrival
 
     def try_buffer(self, dst: int, nbytes: int, arrival: simpy.Event) -> bool:

@@ -18,7 +18,7 @@ from psgdsim.base.errors import PeerLost
 from psgdsim.core.node import Message
 from psgdsim.core.trace import RankLog
 from psgdsim.sim.clock import VirtualClock
-from psgdsim.sim.network.network import Delivery, SimNetwork
+from psgdsim.sim.network.network import MessageDelivery, SimNetwork
 from psgdsim.sim.network.paths import MessageRemainder
 from psgdsim.sim.network.reply_turns import ReplyTurns
 from psgdsim.sim.network.virtual_links import RELAY
@@ -42,7 +42,7 @@ class InFlightMessage:
     start: float
     event: simpy.Event
     is_group: bool = False
-    delivery: Delivery | None = None
+    delivery: MessageDelivery | None = None
     copies_to: Sequence[int] = ()  # the ranks that get a copy once it has reached the relay
     is_over: bool = False
 
@@ -111,7 +111,7 @@ class SimTransport:
         delivery = self._network.send_remainder(self._nodes[message.src].host, self._nodes[dst].host, rest)
         return self._track_delivery(delivery, dst, message, nbytes)
 
-    def _track_delivery(self, delivery: Delivery, dst: int, message: Message, nbytes: int) -> simpy.Event:
+    def _track_delivery(self, delivery: MessageDelivery, dst: int, message: Message, nbytes: int) -> simpy.Event:
         """Track a message that starts at once; the transfer reuses the network's event, to save an event."""
         transfer = InFlightMessage(message.src, [dst], message, nbytes, self._env.now, delivery, False, delivery)
         self._register(transfer)
@@ -137,10 +137,10 @@ class SimTransport:
         route = self._routing_topology(transfer, (RELAY,)).relay_route(self._nodes[src].host, True)
         return self._start_transfer(transfer, lambda: self._network.send_over_links(route, nbytes), (RELAY,))
 
-    def _multicast_starter(self, transfer: InFlightMessage) -> Callable[[], Delivery]:
+    def _multicast_starter(self, transfer: InFlightMessage) -> Callable[[], MessageDelivery]:
         """Return a function that starts a native multicast to the receivers that remain at call time."""
 
-        def begin() -> Delivery:
+        def begin() -> MessageDelivery:
             hosts = [self._nodes[dst].host for dst in transfer.dsts]
             topology = self._routing_topology(transfer, transfer.dsts)
             return self._network.multicast(self._nodes[transfer.src].host, hosts, transfer.nbytes, topology)
@@ -161,7 +161,7 @@ class SimTransport:
         self._start_transfer(copy, lambda: self._network.send_over_links(route, nbytes), (dst,))
 
     def _start_transfer(
-        self, transfer: InFlightMessage, begin: Callable[[], Delivery], ends: Sequence[int]
+        self, transfer: InFlightMessage, begin: Callable[[], MessageDelivery], ends: Sequence[int]
     ) -> simpy.Event:
         """Put a message on the network after any extra delay."""
         self._register(transfer)
@@ -172,7 +172,7 @@ class SimTransport:
         self._start_after(delay, transfer, begin)
         return transfer.event
 
-    def _start_after(self, delay: float, transfer: InFlightMessage, begin: Callable[[], Delivery]) -> None:
+    def _start_after(self, delay: float, transfer: InFlightMessage, begin: Callable[[], MessageDelivery]) -> None:
         def start() -> None:
             if transfer.is_over:  # it was cancelled during the delay
                 return
@@ -192,7 +192,7 @@ class SimTransport:
         for dst in transfer.dsts:
             self._nodes[dst].log.enter("transfer")
 
-    def _finish_transfer(self, transfer: InFlightMessage, delivery: Delivery) -> None:
+    def _finish_transfer(self, transfer: InFlightMessage, delivery: MessageDelivery) -> None:
         if transfer.delivery is not delivery or transfer.is_over:  # it was sent again, or cancelled
             return
         self._deliver_transfer(transfer)

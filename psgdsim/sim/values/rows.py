@@ -18,7 +18,7 @@ from psgdsim.models.base import Model
 from psgdsim.sim.values import processes
 from psgdsim.sim.values.devices import take_rows
 from psgdsim.sim.values.handles import Computed, Leaf, Value, leaf_array, to_numpy
-from psgdsim.sim.values.tape.memory import Taped
+from psgdsim.sim.values.tape.memory import TapedValue
 from psgdsim.sim.values.tracing import TracedKernel
 
 
@@ -74,7 +74,7 @@ class StackedValue(Value):
     @property
     def is_taped(self) -> bool:
         """Whether the tensors have a place on a tape."""
-        return type(self._stack) is Taped
+        return type(self._stack) is TapedValue
 
     @property
     def is_ready(self) -> bool:
@@ -98,7 +98,7 @@ class StackedValue(Value):
     @property
     def numbers(self) -> Array:
         """The tensors of all ranks as a numpy array; cached, because the array is read for each rank."""
-        if type(self.stack) is Taped:  # its rows are read singly, and change when the tape is played again
+        if type(self.stack) is TapedValue:  # its rows are read singly, and change when the tape is played again
             return self._stack.numbers
         if self._numbers is None:
             self._numbers = fetch(self.array)
@@ -123,7 +123,7 @@ class RowValue(Value):
     def on_tape(self) -> Value:
         """Return the tensor's own handle if it is on a tape, and otherwise this one."""
         stack = self._rows.stack
-        return stack.row(self._index) if type(stack) is Taped else self
+        return stack.row(self._index) if type(stack) is TapedValue else self
 
     @property
     def array(self) -> Array:

@@ -19,8 +19,8 @@ from psgdsim.sim.values.eager import EagerBackend, call_per_element
 from psgdsim.sim.values.handles import Arguments, Leaf, TreeDef, Value, original_of, to_numpy
 from psgdsim.sim.values.tape import words
 from psgdsim.sim.values.tape.calls import CallFormat, can_record, round_up
-from psgdsim.sim.values.tape.memory import ADDRESS_MASK, Block, LeafLayout, Memory, Taped
-from psgdsim.sim.values.tape.player import LARGE_CHUNK, LOAD, RATE_ADDRESS, Operation, compile_player
+from psgdsim.sim.values.tape.memory import ADDRESS_MASK, LeafLayout, MemoryBlock, TapedValue, TapeMemory
+from psgdsim.sim.values.tape.player import LARGE_CHUNK, LOAD, RATE_ADDRESS, TapeOperation, compile_player
 from psgdsim.sim.values.tracing import TraceCache, TracedKernel
 
 STRETCH_WORDS: Final = 2**15
@@ -32,7 +32,7 @@ STRETCH_WORK_NBYTES: Final = 256 << 20
 _pack_header: Final = struct.Struct("=III").pack
 
 
-class Stretch(NamedTuple):
+class TapeStretch(NamedTuple):
     """Instructions to play at once, and for each part of them its start [word] and the index of its player."""
 
     code: bytes
@@ -64,18 +64,18 @@ class TapeBackend:
     """
 
     def __init__(self, optimizer: Optimizer, small_size: int = 1) -> None:
-        self.memory = Memory(self.play)
-        self.on_played: Callable[[Stretch], None] = lambda _: None
+        self.memory = TapeMemory(self.play)
+        self.on_played: Callable[[TapeStretch], None] = lambda _: None
         self.is_closed = True
         self._optimizer = optimizer
         self._small_size = small_size
-        self._rate = Taped(Block(self.memory, RATE_ADDRESS, []), LeafLayout.of((), np.dtype(np.float32)))
+        self._rate = TapedValue(MemoryBlock(self.memory, RATE_ADDRESS, []), LeafLayout.of((), np.dtype(np.float32)))
         self._eager = EagerBackend()
         self._traces = TraceCache()
         self._formats: dict[TracedKernel | None, CallFormat | None] = {None: None}
-        self._loaded = weakref.WeakKeyDictionary[Value, Taped]()
+        self._loaded = weakref.WeakKeyDictionary[Value, TapedValue]()
         self._players: list[_Player] = []
-        self._new_operations: list[tuple[Operation, tuple[Array, ...]]] = [(LOAD, ())]
+        self._new_operations: list[tuple[TapeOperation, tuple[Array, ...]]] = [(LOAD, ())]
         self._code = bytearray()
         self._parts = [(0, 0)]
         self._work_nbytes = 0
@@ -136,7 +136,7 @@ class TapeBackend:
             self._new_operations.append((form.operation, traced.consts))
         return form
 
-    def _write_call(self, form: CallFormat, inputs: bytes) -> Block:
+    def _write_call(self, form: CallFormat, inputs: bytes) -> MemoryBlock:
         """Write a call's instruction, and return the block of its result."""
         small_words, large_words = form.operation.small_words, form.operation.large_words
         small = block = self.memory.allocate(large_words or small_words)
@@ -154,10 +154,10 @@ class TapeBackend:
         self._code += _pack_header(number, small & ADDRESS_MASK, large & ADDRESS_MASK)
         self._code += inputs
 
-    def _load(self, value: Value) -> Taped:
+    def _load(self, value: Value) -> TapedValue:
         """Return the handle of a tensor in the memory; one that comes from elsewhere is copied there once."""
         value = original_of(value)
-        if type(value) is Taped:
+        if type(value) is TapedValue:
             return value
         if value not in self._loaded:
             contents = words.encode(value.numbers, value.dtype)
@@ -166,7 +166,7 @@ class TapeBackend:
             for start in range(0, 4 * num_words, 4 * LARGE_CHUNK):
                 chunk = contents[start : start + 4 * LARGE_CHUNK].ljust(4 * LARGE_CHUNK, b"\0")
                 self._write(player=0, number=0, small=0, large=block.reference + start // 4, inputs=chunk)
-            self._loaded[value] = Taped(block, LeafLayout.of(value.shape, value.dtype))
+            self._loaded[value] = TapedValue(block, LeafLayout.of(value.shape, value.dtype))
         return self._loaded[value]
 
     # --- playing ----------------------------------------------------------------------------------------------
@@ -177,7 +177,7 @@ class TapeBackend:
             return
         if len(self._new_operations) > 1 or not self._players:
             self._add_player()
-        stretch = Stretch(bytes(self._code), self._parts)
+        stretch = TapeStretch(bytes(self._code), self._parts)
         self._code.clear()
         self._parts = [(0, 0)]
         self._work_nbytes = 0
@@ -194,7 +194,7 @@ class TapeBackend:
         self._players.append(_Player(compile_player(operations), list(consts), code_words))
         self._new_operations = [(LOAD, ())]  # XLA would compile a lone operation in another way than a branch
 
-    def play_stretch(self, stretch: Stretch, rate: float) -> None:
+    def play_stretch(self, stretch: TapeStretch, rate: float) -> None:
         """Execute instructions on the memory as it is now."""
         code = np.frombuffer(stretch.code, np.uint32)
         stops = [*(start for start, _ in stretch.parts[1:]), len(code)]

@@ -15,8 +15,8 @@ import numpy as np
 from psgdsim.sim.values.eager import NUM_RETAINED
 from psgdsim.sim.values.handles import Leaf, Value
 from psgdsim.sim.values.tape import words
-from psgdsim.sim.values.tape.memory import Block, LeafLayout, Taped
-from psgdsim.sim.values.tape.player import LARGE_CHUNK, SMALL_CHUNK, Input, Operation, Output
+from psgdsim.sim.values.tape.memory import LeafLayout, MemoryBlock, TapedValue
+from psgdsim.sim.values.tape.player import LARGE_CHUNK, SMALL_CHUNK, OperationInput, OperationOutput, TapeOperation
 from psgdsim.sim.values.tracing import TracedKernel
 
 _NUMBER_FORMATS: Final = {(int, "int32"): "i", (float, "float32"): "f"}
@@ -46,16 +46,16 @@ class CallFormat:
     """
 
     def __init__(
-        self, traced: TracedKernel, leaves: Sequence[Leaf], small_size: int, load: Callable[[Value], Taped]
+        self, traced: TracedKernel, leaves: Sequence[Leaf], small_size: int, load: Callable[[Value], TapedValue]
     ) -> None:
         self.traced = traced
         data = [leaves[place] for place in traced.dynamic]
         inputs = tuple(
-            Input(getattr(leaf, "shape", ()), dtype, is_held=isinstance(leaf, Value))
+            OperationInput(getattr(leaf, "shape", ()), dtype, is_held=isinstance(leaf, Value))
             for leaf, dtype in zip(data, traced.dtypes, strict=True)
         )
         outputs, small_words, large_words = _lay_out(traced, small_size)
-        self.operation = Operation(
+        self.operation = TapeOperation(
             traced.kernel.name, traced.structure, inputs, outputs, small_words, large_words, traced.program
         )
         fields = [_field(leaf, entry, load) for leaf, entry in zip(data, inputs, strict=True)]
@@ -69,8 +69,8 @@ class CallFormat:
             (leaf, traced.dynamic[place]) for leaf, place in enumerate(traced.forwards) if place is not None
         ]
         self._load = load
-        self.known: dict[bytes, weakref.ref[Block]] = {}
-        self.retained: deque[Block] = deque(maxlen=0 if traced.kernel.kind == "gradient" else NUM_RETAINED)
+        self.known: dict[bytes, weakref.ref[MemoryBlock]] = {}
+        self.retained: deque[MemoryBlock] = deque(maxlen=0 if traced.kernel.kind == "gradient" else NUM_RETAINED)
         self.player = 0
         self.number = 0
 
@@ -78,15 +78,15 @@ class CallFormat:
         """Return the inputs of a call's instruction; they are equal only if the results are."""
         return self._pack(
             *[
-                leaf.reference if type(leaf := leaves[place]) is Taped else convert(leaf)
+                leaf.reference if type(leaf := leaves[place]) is TapedValue else convert(leaf)
                 for place, convert in self._sources
             ]
         )
 
-    def result(self, block: Block, leaves: Sequence[Leaf]) -> Any:
+    def result(self, block: MemoryBlock, leaves: Sequence[Leaf]) -> Any:
         """Return new handles for the result of a call."""
         small = block.companion or block
-        results = [Taped(small if is_small else block, layout) for is_small, layout in self._layouts]
+        results = [TapedValue(small if is_small else block, layout) for is_small, layout in self._layouts]
         for leaf, place in self._forwards:
             results.insert(leaf, self._load(leaves[place]).alias())
         return self.traced.out_tree.unflatten(results)
@@ -96,7 +96,7 @@ class CallFormat:
         self.known = {inputs: block for inputs, block in self.known.items() if block() is not None}
 
 
-def _field(leaf: Leaf, entry: Input, load: Callable[[Value], Taped]) -> tuple[str, Callable[[Leaf], Any]]:
+def _field(leaf: Leaf, entry: OperationInput, load: Callable[[Value], TapedValue]) -> tuple[str, Callable[[Leaf], Any]]:
     """Return an input's format for `struct`, and the conversion of a leaf that is not in the memory."""
     if entry.is_held:
         return "Q", lambda value: load(value).reference
@@ -106,7 +106,7 @@ def _field(leaf: Leaf, entry: Input, load: Callable[[Value], Taped]) -> tuple[st
     return form, partial(words.encode, dtype=np.dtype(entry.dtype))
 
 
-def _lay_out(traced: TracedKernel, small_size: int) -> tuple[tuple[Output, ...], int, int]:
+def _lay_out(traced: TracedKernel, small_size: int) -> tuple[tuple[OperationOutput, ...], int, int]:
     """Return the places of the results that are not forwarded arguments, and the space for small and large ones."""
     outputs = []
     ends = {True: 0, False: 0}
@@ -114,7 +114,7 @@ def _lay_out(traced: TracedKernel, small_size: int) -> tuple[tuple[Output, ...],
         if traced.forwards[leaf] is None:
             size = math.prod(aval.shape)
             is_small = size <= small_size
-            outputs.append(Output(leaf, is_small, ends[is_small]))
+            outputs.append(OperationOutput(leaf, is_small, ends[is_small]))
             ends[is_small] += size
     return tuple(outputs), round_up(ends[True], SMALL_CHUNK), round_up(ends[False], LARGE_CHUNK)
 

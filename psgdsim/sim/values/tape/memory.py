@@ -24,7 +24,7 @@ ADDRESS_MASK: Final = 2**32 - 1
 """A reference has an address in its lower word, and a serial number in its upper word."""
 
 
-class Memory:
+class TapeMemory:
     """The words of all results that are in use.
 
     Attributes:
@@ -41,7 +41,7 @@ class Memory:
         self._serials = itertools.count(ADDRESS_MASK + 1, ADDRESS_MASK + 1)
         self._on_host: np.ndarray | None = None
 
-    def allocate(self, num_words: int) -> Block:
+    def allocate(self, num_words: int) -> MemoryBlock:
         """Return space that the current stretch fills; freed space may be reused at once, as calls play in order."""
         free = self._free[num_words]
         if free:
@@ -49,7 +49,7 @@ class Memory:
         else:
             address = self._end
             self._end += num_words
-        return Block(self, next(self._serials) + address, free)
+        return MemoryBlock(self, next(self._serials) + address, free)
 
     def take(self) -> Array:
         """Give the contents away to a player, with room for all blocks."""
@@ -67,16 +67,16 @@ class Memory:
         return self._on_host
 
 
-class Block:
+class MemoryBlock:
     """The space of some results of one call, which is free again once no handle refers to it."""
 
     __slots__ = ("__weakref__", "_free", "companion", "memory", "reference", "stretch")
 
-    def __init__(self, memory: Memory, reference: int, free: list[int]) -> None:
+    def __init__(self, memory: TapeMemory, reference: int, free: list[int]) -> None:
         self.memory = memory
         self.reference = reference
         self.stretch = memory.num_played
-        self.companion: Block | None = None
+        self.companion: MemoryBlock | None = None
         self._free = free
 
     def __del__(self) -> None:
@@ -97,12 +97,12 @@ class LeafLayout(NamedTuple):
         return LeafLayout(tuple(shape), dtype, type_code(tuple(shape), dtype), offset)
 
 
-class Taped(Value):
+class TapedValue(Value):
     """A tensor in the memory of a tape."""
 
     __slots__ = ("block", "reference")
 
-    def __init__(self, block: Block, layout: LeafLayout) -> None:
+    def __init__(self, block: MemoryBlock, layout: LeafLayout) -> None:
         self.shape, self.dtype, self.code, offset = layout
         self.block = block
         self.reference = block.reference + offset
@@ -128,17 +128,18 @@ class Taped(Value):
         """A key that is equal only for handles of one tensor."""
         return self.reference, self.code
 
-    def alias(self) -> Taped:
+    def alias(self) -> TapedValue:
         """Return another handle of the same tensor; see `SharedValue` for why."""
-        return Taped(self.block, LeafLayout(self.shape, self.dtype, self.code, self.reference - self.block.reference))
+        offset = self.reference - self.block.reference
+        return TapedValue(self.block, LeafLayout(self.shape, self.dtype, self.code, offset))
 
-    def row(self, index: int) -> Taped:
+    def row(self, index: int) -> TapedValue:
         """Return the handle of one entry along the first axis."""
         offset = self.reference - self.block.reference + index * math.prod(self.shape[1:])
-        return Taped(self.block, LeafLayout.of(self.shape[1:], self.dtype, offset))
+        return TapedValue(self.block, LeafLayout.of(self.shape[1:], self.dtype, offset))
 
-    def unowned(self) -> Taped:
+    def unowned(self) -> TapedValue:
         """Return a handle that reads the same place, but does not keep it from being reused."""
-        block = Block(self.block.memory, self.reference, [])
+        block = MemoryBlock(self.block.memory, self.reference, [])
         block.stretch = -1
-        return Taped(block, LeafLayout(self.shape, self.dtype, self.code, 0))
+        return TapedValue(block, LeafLayout(self.shape, self.dtype, self.code, 0))

@@ -39,7 +39,7 @@ _COMPILER_OPTIONS: Final = {"xla_backend_optimization_level": 3}
 """XLA's default. With jax's switch for quick compilation, an operation's last bits would depend on the other ones."""
 
 
-class Input(NamedTuple):
+class OperationInput(NamedTuple):
     """An input of an operation; `is_held` says that it is in the memory, and not in the instruction."""
 
     shape: tuple[int, ...]
@@ -52,7 +52,7 @@ class Input(NamedTuple):
         return REFERENCE_WORDS if self.is_held else math.prod(self.shape)
 
 
-class Output(NamedTuple):
+class OperationOutput(NamedTuple):
     """A leaf of an operation's result, by index, and its offset among the small or the large results [word]."""
 
     leaf: int
@@ -61,7 +61,7 @@ class Output(NamedTuple):
 
 
 @dataclass(frozen=True)
-class Operation:
+class TapeOperation:
     """A traced kernel as the player sees it. Equal operations share compiled players, also between runs.
 
     Attributes:
@@ -76,8 +76,8 @@ class Operation:
 
     name: str
     structure: Hashable
-    inputs: tuple[Input, ...]
-    outputs: tuple[Output, ...]
+    inputs: tuple[OperationInput, ...]
+    outputs: tuple[OperationOutput, ...]
     small_words: int
     large_words: int
     program: Callable[[Sequence[Array], Sequence[Array]], Sequence[Array]] = field(compare=False)
@@ -88,11 +88,11 @@ class Operation:
         return HEADER_WORDS + sum(entry.num_words for entry in self.inputs)
 
 
-LOAD: Final = Operation(
+LOAD: Final = TapeOperation(
     name="load",
     structure=None,
-    inputs=(Input((LARGE_CHUNK,), np.dtype(np.uint32), is_held=False),),
-    outputs=(Output(leaf=0, is_small=False, offset=0),),
+    inputs=(OperationInput((LARGE_CHUNK,), np.dtype(np.uint32), is_held=False),),
+    outputs=(OperationOutput(leaf=0, is_small=False, offset=0),),
     small_words=0,
     large_words=LARGE_CHUNK,
     program=lambda _consts, data: data,
@@ -101,7 +101,7 @@ LOAD: Final = Operation(
 
 
 @functools.lru_cache(MAX_CACHED_PLAYERS)
-def compile_player(operations: tuple[Operation, ...]) -> Callable[..., Array]:
+def compile_player(operations: tuple[TapeOperation, ...]) -> Callable[..., Array]:
     """Return `(memory, rate, consts of each operation, code, words of code) -> memory`, which reuses the memory."""
     num_words = np.array([operation.num_words for operation in operations], np.uint32)
     small_words = np.array([operation.small_words for operation in operations], np.uint32)
@@ -130,7 +130,7 @@ def compile_player(operations: tuple[Operation, ...]) -> Callable[..., Array]:
 
 
 def _execute(
-    operation: Operation, consts: Sequence[Array], code: Array, position: Array, memory: Array, scratch: Array
+    operation: TapeOperation, consts: Sequence[Array], code: Array, position: Array, memory: Array, scratch: Array
 ) -> Array:
     """Return the scratch buffer with the results of the instruction at a position."""
     instruction = jax.lax.dynamic_slice(code, [position], [operation.num_words])

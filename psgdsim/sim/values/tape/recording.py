@@ -12,21 +12,21 @@ from psgdsim.core.trace import Outcome
 from psgdsim.sim.values.evaluations import SimEvaluations
 from psgdsim.sim.values.handles import Computed, DType, Leaf, Value
 from psgdsim.sim.values.rows import RowValue, StackedValue
-from psgdsim.sim.values.tape.backend import Stretch, TapeBackend
-from psgdsim.sim.values.tape.memory import ADDRESS_MASK, Taped
+from psgdsim.sim.values.tape.backend import TapeBackend, TapeStretch
+from psgdsim.sim.values.tape.memory import ADDRESS_MASK, TapedValue
 from psgdsim.sim.values.tape.words import decode
 
 RecordedCell = tuple[dict[str, Any], str, Value]
 """A row of an outcome, one of its columns, and the tensor that a program has recorded there."""
 
 
-class Mark(NamedTuple):
+class RecordedMark(NamedTuple):
     """The result of a kernel that a `Kernel.judge` has checked."""
 
     value: Value
 
 
-class Evaluation(NamedTuple):
+class RecordedEvaluation(NamedTuple):
     """The arguments of `SimEvaluations.add`."""
 
     arguments: tuple[Any, ...]
@@ -56,13 +56,13 @@ class TapedRun(Protocol):
         """Fill in the final models, their digests and their drift."""
 
 
-class Recording:
+class RunRecording:
     """The stretches of a run's tape and the observations between them, in order; make it before the run starts."""
 
     def __init__(self, run: TapedRun, tape: TapeBackend) -> None:
         self.tape = tape
         self._run = run
-        self._script: list[Stretch | Mark | Evaluation] = []
+        self._script: list[TapeStretch | RecordedMark | RecordedEvaluation] = []
         self._cells: dict[DType, _Cells] = defaultdict(lambda: _Cells([], []))
         self._unplayed: list[tuple[Any, ...]] = []  # the evaluations of the current stretch keep their models alive
         tape.on_played = self._note_stretch
@@ -71,17 +71,17 @@ class Recording:
         run.keep_rows()
 
     def _note_mark(self, mark: Value) -> None:
-        self._script.append(Mark(_relocate(mark, Taped.unowned)))
+        self._script.append(RecordedMark(_relocate(mark, TapedValue.unowned)))
 
     def _note_evaluation(self, *arguments: Any) -> None:
-        self._unplayed.append(_relocate(arguments, Taped.alias))
+        self._unplayed.append(_relocate(arguments, TapedValue.alias))
 
-    def _note_stretch(self, stretch: Stretch) -> None:
+    def _note_stretch(self, stretch: TapeStretch) -> None:
         self._script.append(stretch)
         self._place_evaluations()
 
     def _place_evaluations(self) -> None:
-        self._script += [Evaluation(_relocate(arguments, Taped.unowned)) for arguments in self._unplayed]
+        self._script += [RecordedEvaluation(_relocate(arguments, TapedValue.unowned)) for arguments in self._unplayed]
         self._unplayed = []
 
     def end(self, outcome: Outcome) -> None:
@@ -90,20 +90,20 @@ class Recording:
         self._place_evaluations()
         for row, name, value in self._run.recorded_cells(outcome):
             taped = value.on_tape() if type(value) is RowValue else value
-            if type(taped) is Taped:
+            if type(taped) is TapedValue:
                 cells = self._cells[taped.dtype]
                 cells.places.append((row, name))
                 cells.addresses.append(taped.reference & ADDRESS_MASK)
 
-    def play(self, rate: float) -> Iterator[Mark | Evaluation]:
+    def play(self, rate: float) -> Iterator[RecordedMark | RecordedEvaluation]:
         """Compute the run at a learning rate, and yield the observations with their new contents."""
         for entry in self._script:
-            if isinstance(entry, Stretch):
+            if isinstance(entry, TapeStretch):
                 self.tape.play_stretch(entry, rate)
-            elif isinstance(entry, Mark):
+            elif isinstance(entry, RecordedMark):
                 yield entry
             else:  # an evaluation may be deferred beyond the next stretch
-                yield Evaluation(_relocate(entry.arguments, lambda value: Computed(value.numbers)))
+                yield RecordedEvaluation(_relocate(entry.arguments, lambda value: Computed(value.numbers)))
 
     def add_values(self, outcome: Outcome) -> None:
         """After `play`, write the new numbers to the run's rows, and the new models to an outcome with those rows."""
@@ -114,7 +114,7 @@ class Recording:
         self._run.add_models(outcome)
 
 
-def _relocate(tree: PyTree, move: Callable[[Taped], Value]) -> Any:
+def _relocate(tree: PyTree, move: Callable[[TapedValue], Value]) -> Any:
     """Return a tree with other handles for the tensors that are in a tape's memory."""
 
     def relocate(leaf: Leaf) -> Leaf:
@@ -122,6 +122,6 @@ def _relocate(tree: PyTree, move: Callable[[Taped], Value]) -> Any:
             leaf = leaf.on_tape()
         if type(leaf) is StackedValue:
             return leaf.with_stack(relocate(leaf.stack))
-        return move(leaf) if type(leaf) is Taped else leaf
+        return move(leaf) if type(leaf) is TapedValue else leaf
 
     return jax.tree.map(relocate, tree)
