@@ -25,10 +25,6 @@ SCENARIO = small_scenario(
 )  # fmt: skip
 
 
-def lines(folder):
-    return (folder / "steps.csv").read_text().splitlines()
-
-
 def test_a_checkpoint_of_format_2_resumes_with_its_rows_and_the_next_has_only_a_link(tmp_path):
     shutil.unpack_archive(
         Path(__file__).parents[1] / "support" / "earlier_releases" / "real_run_of_0_18_0.tar.xz",

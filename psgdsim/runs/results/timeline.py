@@ -10,7 +10,7 @@ import time
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, Final, NamedTuple, Protocol
+from typing import Final, NamedTuple
 
 from psgdsim.base.errors import Interrupted, ProgramError, PsgdsimError, first_line
 from psgdsim.base.io.csv_files import rows_to_csv
@@ -25,7 +25,7 @@ from psgdsim.runs.chrome_trace import chrome_trace, json_chunks
 from psgdsim.runs.results.backup import SUMMARY, read_summary
 from psgdsim.runs.results.identity import LOCAL_PART_PREFIX, OBJECT_PREFIX, RunIdentity, compute_identity, read_identity
 from psgdsim.runs.results.step_table import ordered_steps
-from psgdsim.runs.results.trained import stored_scenario
+from psgdsim.runs.results.trained import RunFiles, stored_scenario
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.building.sites import access_for_timing
 from psgdsim.scenario.experiment import Experiment, build
@@ -44,26 +44,6 @@ _TARGET_KEYS: Final = ("target_accuracy", "target", "patience")
 
 class LostTimeline(PsgdsimError):
     """A deferred timeline cannot be made."""
-
-
-class FinishedRun(Protocol):
-    """The parts of a `StoredRun` against which a simulation of its clock is checked."""
-
-    @property
-    def folder(self) -> Path:
-        """The run folder."""
-
-    @property
-    def summary(self) -> dict[str, Any]:
-        """The content of `summary.json`."""
-
-    @property
-    def steps(self) -> dict[str, np.ndarray]:
-        """The columns of `steps.csv`."""
-
-    @property
-    def evals(self) -> dict[str, np.ndarray]:
-        """The columns of `evals.csv`."""
 
 
 def trace_chunks(outcome: Outcome, world_size: int) -> Iterator[bytes]:
@@ -122,7 +102,7 @@ _latest: dict[_RunKey, Outcome] = {}
 """The last result of `simulate_again`, because a report asks for both files, and for each several times."""
 
 
-def simulate_again(run: FinishedRun) -> Outcome:
+def simulate_again(run: RunFiles) -> Outcome:
     """Return a finished run's outcome with the timeline that a single run records, and with its losses.
 
     Raises:
@@ -136,7 +116,7 @@ def simulate_again(run: FinishedRun) -> Outcome:
     return outcome
 
 
-def _repeat_or_refuse(run: FinishedRun) -> Outcome:
+def _repeat_or_refuse(run: RunFiles) -> Outcome:
     try:
         outcome = _repeat(run, _rebuild_experiment(run))
     except DamagedFile:
@@ -147,7 +127,7 @@ def _repeat_or_refuse(run: FinishedRun) -> Outcome:
     return _with_losses(outcome, run)
 
 
-def _rebuild_experiment(run: FinishedRun) -> Experiment:
+def _rebuild_experiment(run: RunFiles) -> Experiment:
     identity = read_identity(run.folder)
     if run.summary["status"] != "completed" or identity is None:
         raise PsgdsimError("expected a completed run")
@@ -158,7 +138,7 @@ def _rebuild_experiment(run: FinishedRun) -> Experiment:
     return build(resolved, time.perf_counter, access=access_for_timing(resolved, run.folder))
 
 
-def _repeat(run: FinishedRun, experiment: Experiment) -> Outcome:
+def _repeat(run: RunFiles, experiment: Experiment) -> Outcome:
     """Return an outcome that has the run's steps; train only if the clock turns out to need values."""
     from psgdsim.sim.run import run_sim
 
@@ -171,7 +151,7 @@ def _repeat(run: FinishedRun, experiment: Experiment) -> Outcome:
     return outcome
 
 
-def _simulate_clock(experiment: Experiment, run: FinishedRun) -> Outcome:
+def _simulate_clock(experiment: Experiment, run: RunFiles) -> Outcome:
     """Simulate without values on the run's own clock, because each clock draws collectives in its own way."""
     from psgdsim.sim import fast_paths
     from psgdsim.sim.group_clock.run import GroupClockRun
@@ -204,7 +184,7 @@ def _ending_by(experiment: Experiment, step: float) -> Experiment:
     return replace(experiment, task=replace(experiment.task, schedule=schedule))
 
 
-def _has_same_steps(outcome: Outcome, run: FinishedRun) -> bool:
+def _has_same_steps(outcome: Outcome, run: RunFiles) -> bool:
     if isinstance(outcome.error, Interrupted):
         raise outcome.error
     rows = list(ordered_steps(outcome)[1])
@@ -213,7 +193,7 @@ def _has_same_steps(outcome: Outcome, run: FinishedRun) -> bool:
     return bool(np.allclose([row["time"] for row in rows], run.steps["time"], rtol=TIME_TOLERANCE, atol=0.0))
 
 
-def _with_losses(outcome: Outcome, run: FinishedRun) -> Outcome:
+def _with_losses(outcome: Outcome, run: RunFiles) -> Outcome:
     """Return an outcome whose rows have the stored losses, for the counters of the timeline."""
     reports = [replace(report, rows=list(map(dict, report.rows))) for report in outcome.reports]
     outcome = replace(outcome, reports=reports)

@@ -41,7 +41,7 @@ LOSS_TOLERANCE: Final = 1e-3
 
 
 class RunFiles(Protocol):
-    """The parts of a `StoredRun` that describe its model."""
+    """The parts of a `StoredRun` from which its model or its clock is rebuilt."""
 
     @property
     def folder(self) -> Path:
@@ -50,6 +50,10 @@ class RunFiles(Protocol):
     @property
     def summary(self) -> dict[str, Any]:
         """The content of `summary.json`."""
+
+    @property
+    def steps(self) -> dict[str, np.ndarray]:
+        """The columns of `steps.csv`."""
 
     @property
     def evals(self) -> dict[str, np.ndarray]:
