@@ -154,6 +154,12 @@ class RunIdentity:
         return parts
 
     @property
+    def names_user_code(self) -> bool:
+        """Whether building the run's scenario needs a plugin, an object or a local part."""
+        has_objects = any(name.startswith((OBJECT_PREFIX, LOCAL_PART_PREFIX)) for name in self.inputs)
+        return has_objects or bool(self._modules)
+
+    @property
     def _modules(self) -> list[str]:
         return list(dict.fromkeys([*self.settings.get("plugins", ()), *self.plugin_folders]))
 

@@ -23,7 +23,7 @@ from psgdsim.core.trace import LinkBin, Outcome, TraceEvent
 from psgdsim.core.views.rules import format_rank_list
 from psgdsim.runs.chrome_trace import chrome_trace, json_chunks
 from psgdsim.runs.results.backup import SUMMARY, read_summary
-from psgdsim.runs.results.identity import LOCAL_PART_PREFIX, OBJECT_PREFIX, RunIdentity, compute_identity, read_identity
+from psgdsim.runs.results.identity import RunIdentity, compute_identity, read_identity
 from psgdsim.runs.results.step_table import ordered_steps
 from psgdsim.runs.results.trained import RunFiles, stored_scenario
 from psgdsim.scenario import Scenario
@@ -66,11 +66,10 @@ def can_defer(experiment: Experiment, requested: Scenario, identity: RunIdentity
     """Return whether a simulation's clock can be simulated again from its folder, without training."""
     if requested.script is not None or requested.trace == "full" or not experiment.task.schedule.last_step:
         return False
-    has_objects = any(name.startswith((OBJECT_PREFIX, LOCAL_PART_PREFIX)) for name in identity.inputs)
     has_stored_routes = not requested.topology.part.is_built_in  # `network.json` has those of the timeline
     compute = requested.compute.build()
     is_measured = compute.resolve is not None and compute.flop_rate is None
-    return not (has_objects or has_stored_routes or is_measured or _may_read_values(experiment))
+    return not (identity.names_user_code or has_stored_routes or is_measured or _may_read_values(experiment))
 
 
 def _may_read_values(experiment: Experiment) -> bool:
@@ -131,6 +130,8 @@ def _rebuild_experiment(run: RunFiles) -> Experiment:
     identity = read_identity(run.folder)
     if run.summary["status"] != "completed" or identity is None:
         raise PsgdsimError("expected a completed run")
+    if identity.names_user_code:
+        raise PsgdsimError("the run has code of its own, which viewing does not import")
     resolved = stored_scenario(run.folder, {})
     inputs = compute_identity(resolved, "sim").inputs
     if changed := [name for name, digest in inputs.items() if has_changed(identity.inputs, name, digest)]:

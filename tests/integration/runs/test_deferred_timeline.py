@@ -15,6 +15,7 @@ from psgdsim.report.trace_file import read_trace
 COMPUTE = {"kind": "shifted_exponential", "shift": "5 ms", "mean": "2 ms"}
 BASE = small_scenario(topology=star("1 Mbit/s", "1 ms"), compute=COMPUTE)
 TARGET = {"target_accuracy": 0.12, "max_steps": 20, "evaluate": {"every": "2 steps"}}
+OWN = {"plugins": ["own_parts.host_codecs"]}
 DEFERRED = {"trace.json", "link_series.csv"}
 
 
@@ -63,9 +64,19 @@ def test_explain_writes_the_file_for_perfetto(swept):
     assert run.explain().bounds == bounds
 
 
-@pytest.mark.parametrize("keys", [{"trace": "full"}, {"strategy": "lag"}], ids=["asked for", "reads values"])
+@pytest.mark.parametrize(
+    "keys", [{"trace": "full"}, {"strategy": "lag"}, OWN], ids=["asked for", "reads values", "plugin"]
+)
 def test_some_runs_write_their_timeline(keys, swept):
     assert names(swept(BASE | keys)) >= DEFERRED
+
+
+def test_no_plugin_is_imported_for_a_timeline(swept):
+    run = swept(BASE | OWN)
+    for name in (file_list.FILE, *DEFERRED):
+        (run.folder / name).unlink()
+    with pytest.raises(PsgdsimError, match="the run has code of its own, which viewing does not import"):
+        run.explain()
 
 
 def test_a_run_that_takes_another_course_is_refused(swept, tmp_path):
