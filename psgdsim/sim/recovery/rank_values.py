@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import zlib
 from collections import defaultdict
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Hashable, Mapping
 from typing import Any, Final
 from weakref import ref
 
@@ -21,6 +21,7 @@ from psgdsim.base.types import Array, PyTree
 from psgdsim.core.node import Kernel
 from psgdsim.sim.recovery.decisions import DecisionLog
 from psgdsim.sim.values import Computed, Value, ValueBackend, to_numpy
+from psgdsim.sim.values.handles import Leaf, SharedValue
 from psgdsim.sim.values.rows import CollectiveKernel, StackedValue
 from psgdsim.sim.values.shapes import BlankValue, ShapeBackend, blank_result
 from psgdsim.sim.values.vectorized import VectorizedBackend
@@ -34,6 +35,21 @@ ResultKey = tuple[int, int]
 
 MIN_RESULTS_TO_PURGE: Final = 1024
 """The references to results are purged of the dead ones when there are this many more than twice the living."""
+
+
+class SavedTensors:
+    """The handles of a checkpoint's tensors; ranks that have shared a tensor share it again.
+
+    A backend computes a call only once if the ranks pass the same tensors, as when each decodes all payloads.
+    """
+
+    def __init__(self) -> None:
+        self._restored: dict[Hashable, Value] = {}
+
+    def restore(self, array: Array) -> Value:
+        """Return a new handle of a saved tensor; scalars are saved for each rank, and so are known by their bits."""
+        key = (array.dtype, array.tobytes()) if array.shape == () else id(array)
+        return SharedValue(self._restored.setdefault(key, Computed(array)))
 
 
 class ResumableBackend:
@@ -50,8 +66,10 @@ class ResumableBackend:
         shapes: ShapeBackend,
         saved: Mapping[str, Any] | None,
         changed: set[ResumableBackend],
+        restored: SavedTensors,
         file: RowFile | None,
     ) -> None:
+        self._restored = restored
         self._values = values
         self._shapes = shapes
         self._changed = changed  # shared: the ranks with calls since their last `pin_live_values`
@@ -85,17 +103,20 @@ class ResumableBackend:
             )
         is_saved = index < self._num_saved_calls
         result = self._replay_call(kernel, arguments) if is_saved else self._compute(kernel, arguments)
-        leaves = jax.tree.leaves(result)
+        leaves, structure = jax.tree.flatten(result)
         self._checksum = zlib.crc32(f"{kernel.kind} {len(leaves)}".encode(), self._checksum)
         if self._num_calls == self._num_saved_calls:
             self.has_caught_up = self._checksum == self._saved_checksum
             if not self.has_caught_up:
                 raise ResumeMismatchError
+        if is_saved:
+            if kernel.judge is not None and isinstance(leaves[-1], BlankValue):  # its mark must not count again
+                self._saved_tensors.pop((index, len(leaves) - 1), None)
+            leaves = [self._restore_value(leaf, (index, i)) for i, leaf in enumerate(leaves)]
+            result = jax.tree.unflatten(structure, leaves)
         for i, leaf in enumerate(leaves):
             if isinstance(leaf, Value):
                 self._results[index, i] = ref(leaf)
-                if is_saved:
-                    self._restore_value(leaf, (index, i))
         if len(self._results) >= self._purge_at:
             self._values_in_use()
         return result
@@ -107,10 +128,10 @@ class ResumableBackend:
         self._purge_at = 2 * len(in_use) + MIN_RESULTS_TO_PURGE
         return in_use
 
-    def _restore_value(self, value: Value, key: ResultKey) -> None:
-        """Supply the saved contents of a replayed value."""
-        if isinstance(value, BlankValue):
-            value.set_array(self._saved_tensors.get(key))
+    def _restore_value(self, value: Leaf, key: ResultKey) -> Leaf:
+        """Return a replayed value, with its contents if they were saved."""
+        tensor = self._saved_tensors.get(key) if isinstance(value, BlankValue) else None
+        return value if tensor is None else self._restored.restore(tensor)
 
     def _compute(self, kernel: Kernel, arguments: tuple[Any, ...]) -> Any:
         result = self._values.call(kernel, arguments)
@@ -152,14 +173,14 @@ class ResumableBackend:
         """Keep the values that are in use now until the run ends."""
         self._pinned.update(self._values_in_use())
 
-    def state(self) -> dict[str, Any]:
-        """Return the state needed to resume."""
+    def state(self, arrays: dict[Hashable, Array]) -> dict[str, Any]:
+        """Return the state needed to resume; `arrays` collects those of all ranks, so that each is saved once."""
         tensors: dict[ResultKey, Array] = {}
         scalars: dict[str, list[Any]] = defaultdict(list)  # each row of steps.csv keeps some, so they form columns
         in_use = self._values_in_use()
         self._scalars = {key: number for key, number in self._scalars.items() if key in in_use}
         for key, value in in_use.items():
-            if isinstance(value, BlankValue) and not value.is_ready:
+            if isinstance(value, BlankValue):
                 continue  # it was unreferenced at the previous checkpoint
             if type(value) is StackedValue and (value.is_blank or value.call is not None):
                 continue  # likewise, or it is deferred
@@ -168,7 +189,9 @@ class ResumableBackend:
                     self._scalars[key] = value.numbers
                 scalars[str(value.dtype)].append((*key, self._scalars[key]))
             else:
-                tensors[key] = value.array
+                if value.identity not in arrays:  # a tape makes a copy for each read
+                    arrays[value.identity] = value.array
+                tensors[key] = arrays[value.identity]
         columns = {dtype: [np.array(column) for column in zip(*rows, strict=True)] for dtype, rows in scalars.items()}
         return {
             "num_calls": self._num_calls,
@@ -198,17 +221,17 @@ class VectorizedResumableBackend(ResumableBackend):
             return self._values.replay_call(kernel, arguments)
         return super()._replay_call(kernel, arguments)
 
-    def _restore_value(self, value: Value, key: ResultKey) -> None:
+    def _restore_value(self, value: Leaf, key: ResultKey) -> Leaf:
         if type(value) is StackedValue and key not in self._deferred:
             tensor = self._saved_tensors.get(key)
             value.set_stack(None if tensor is None else Computed(jax.device_put(tensor)))
-        super()._restore_value(value, key)
+        return super()._restore_value(value, key)
 
-    def state(self) -> dict[str, Any]:
+    def state(self, arrays: dict[Hashable, Array]) -> dict[str, Any]:
         """Return the state needed to resume."""
         in_use = self._values_in_use().items()
         deferred = [key for key, value in in_use if type(value) is StackedValue and value.call is not None]
-        return {**super().state(), "deferred": deferred}
+        return {**super().state(arrays), "deferred": deferred}
 
 
 def _is_large(value: PyTree) -> bool:

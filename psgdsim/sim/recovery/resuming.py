@@ -9,7 +9,7 @@ Such a checkpoint holds no values, and the run is computed again.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Hashable, Sequence
 from dataclasses import replace
 from time import monotonic
 from typing import Any, Final
@@ -19,7 +19,7 @@ from psgdsim.core.run_checkpoints import RunState
 from psgdsim.core.trace import RankLog, RunJournal
 from psgdsim.scenario.building.schedule import cuts_round
 from psgdsim.scenario.experiment import Experiment
-from psgdsim.sim.recovery.rank_values import ResumableBackend, VectorizedResumableBackend
+from psgdsim.sim.recovery.rank_values import ResumableBackend, SavedTensors, VectorizedResumableBackend
 from psgdsim.sim.recovery.row_archive import RowArchive
 from psgdsim.sim.values import ValueBackend
 from psgdsim.sim.values.parallel import ParallelBackend
@@ -147,6 +147,7 @@ class ResumeManager:
         self._is_empty = isinstance(values, ShapeBackend) and experiment.times_checkpoints
         self._saved_at = monotonic()
         self._timing = _timing_signature(experiment)
+        self._restored = SavedTensors()
         self._defers_timeline = experiment.defers_timeline
         self._has_file = self._saved is not None
         self._last_step = 0 if self._saved is None else self._saved.step
@@ -206,12 +207,10 @@ class ResumeManager:
         saved = None if self._saved is None else self._saved.ranks[rank]
         if saved is not None:
             log.num_replaced = saved["num_replaced"]
-        if not isinstance(self._values, VectorizedBackend):
-            self._backends[rank] = ResumableBackend(values, self._shapes, saved, self._changed, self._file)
-        elif rank == 0:
-            self._backends[rank] = VectorizedResumableBackend(
-                self._values, self._shapes, saved, self._changed, self._file
-            )
+        is_vectorized = isinstance(values, VectorizedBackend)
+        if rank == 0 or not is_vectorized:
+            kind = VectorizedResumableBackend if is_vectorized else ResumableBackend
+            self._backends[rank] = kind(values, self._shapes, saved, self._changed, self._restored, self._file)
         return self._backends.get(rank) or self._backends[0]
 
     def end_step(self, step: int, evals: Callable[[], Sequence[dict[str, Any]]], *, is_end: bool) -> None:
@@ -227,8 +226,9 @@ class ResumeManager:
             self.save(step, {0: {_NO_REPLAY_KEY: reason}}, evals())
             return
         ranks: dict[int, dict[str, Any]] = {log.rank: {"num_replaced": log.num_replaced} for log in self._logs}
+        arrays: dict[Hashable, Any] = {}
         for rank, values in self._backends.items():
-            ranks[rank] |= values.state()
+            ranks[rank] |= values.state(arrays)
         ranks[0] |= self.archive.state() | {_TAPE_KEY: isinstance(self._values, TapeBackend)}
         self.save(step, ranks, evals())
 

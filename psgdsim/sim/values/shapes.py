@@ -7,34 +7,24 @@ from psgdsim.base.lazy import jax
 from psgdsim.base.types import Array, PyTree
 from psgdsim.core.node import Kernel
 from psgdsim.sim.values.eager import call_per_element
-from psgdsim.sim.values.handles import Arguments, DType, Value
+from psgdsim.sim.values.handles import Arguments, Value
 from psgdsim.sim.values.tracing import TraceCache, TracedKernel
 
 
 class BlankValue(Value):
-    """A tensor that has no contents until `set_array` is called."""
+    """A tensor without contents."""
 
-    __slots__ = ("_array",)
-
-    def __init__(self, shape: tuple[int, ...], dtype: DType) -> None:
-        super().__init__(shape, dtype)
-        self._array: Array = None
+    __slots__ = ()
 
     @property
     def is_ready(self) -> bool:
-        """Whether the contents have been supplied."""
-        return self._array is not None
+        """False."""
+        return False
 
     @property
     def array(self) -> Array:
-        """The supplied contents."""
-        if self._array is None:
-            raise ProgramError(f"a tensor of {self.dtype}{list(self.shape)} has a shape, but no numbers")
-        return self._array
-
-    def set_array(self, array: Array) -> None:
-        """Supply the contents; None if there are none."""
-        self._array = array
+        """Raise, because there are no contents."""
+        raise ProgramError(f"a tensor of {self.dtype}{list(self.shape)} has a shape, but no numbers")
 
 
 class ShapeBackend:

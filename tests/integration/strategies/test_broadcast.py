@@ -8,6 +8,7 @@ import numpy as np
 import pytest
 from builders.scenarios import sized_scenario, small_scenario
 
+import psgdsim
 from psgdsim import scenario
 from psgdsim.codecs import flat, on_host
 from psgdsim.core import run_checkpoints
@@ -15,6 +16,7 @@ from psgdsim.scenario.experiment import build
 from psgdsim.sim.node.sim_node import SimNode
 from psgdsim.sim.simulation import Simulation
 from psgdsim.sim.values import eager
+from psgdsim.sim.values.tape.backend import TapeBackend
 from psgdsim.strategies.common import gathering
 from psgdsim.testing.hand_over import _simulate_from
 
@@ -86,6 +88,18 @@ def test_the_ranks_share_each_decoding(is_on_host, monkeypatch):
     names, run = [], eager.KernelCallCache._run
     monkeypatch.setattr(eager.KernelCallCache, "_run", lambda *each: names.append(each[0]._kernel.name) or run(*each))
     Simulation(experiment(is_on_host=is_on_host)).run()
+    assert names.count("decode") == 4
+
+
+@pytest.mark.parametrize("way", ["exact", "batched"])
+def test_the_ranks_still_share_each_decoding_after_a_resume(way, monkeypatch, tmp_path):
+    names, write, run = [], TapeBackend._write_call, eager.KernelCallCache._run
+    monkeypatch.setattr("psgdsim.sim.run.FEW_RANKS", 0)
+    saving = {"max_steps": 2, "checkpoint": {"every": "2 steps"}, "execution": way}
+    half = psgdsim.run(small_scenario(world_size=3, codec={"kind": "ef21", "codec": TOP_K}, **saving), out=tmp_path)
+    monkeypatch.setattr(eager.KernelCallCache, "_run", lambda *each: names.append(each[0]._kernel.name) or run(*each))
+    monkeypatch.setattr(TapeBackend, "_write_call", lambda *each: names.append(each[1].operation.name) or write(*each))
+    psgdsim.resume(half, overrides="max_steps=6")
     assert names.count("decode") == 4
 
 
