@@ -20,6 +20,7 @@ from psgdsim.report.compare.statistics import (
     is_significant,
     mean_interval,
     paired_p_value,
+    tied_p_value,
     welch_p_value,
 )
 from psgdsim.report.compare.steps import STEADY_RATE, STEP_MEASURES, is_untrained, ranking_measure
@@ -206,7 +207,7 @@ class GroupRanking:
 
     def p_value(self, group: SeedGroup, best: SeedGroup) -> float:
         """Return the p-value of the difference between two settings; NaN if a run has no value."""
-        return _group_p_value(group, best, self.measure)
+        return self._group_p_value(group, best, self.measure)
 
     def is_behind(self, group: SeedGroup, best: SeedGroup) -> bool:
         """Whether the seeds show that a setting is worse than the best one, by `p_value` or by a wide gap."""
@@ -218,7 +219,18 @@ class GroupRanking:
         if not any(has_value) or min(costs) > _CLEAR_GAP * max(best_costs) > 0:
             return True
         is_worse = mean_interval(costs).mean > mean_interval(best_costs).mean
-        return is_worse and is_significant(_group_p_value(group, best, cost))
+        return is_worse and is_significant(self._group_p_value(group, best, cost))
+
+    def _group_p_value(self, group: SeedGroup, other: SeedGroup, measure: Measure) -> float:
+        """Pair the runs by seed, which decides initial parameters and data order, if both have the same seeds."""
+        first, second = (sorted(side.runs, key=lambda run: int(run.summary.get(SEED, 0))) for side in (group, other))
+        seeds = [run.summary.get(SEED) for run in first]
+        is_paired = seeds == [run.summary.get(SEED) for run in second] and len({*seeds}) == len(seeds)
+        values, others = list(map(measure, first)), list(map(measure, second))
+        is_accuracy = self.target is None and "accuracy" in (self.metric or "")
+        if is_accuracy and (tied := tied_p_value(values, others, is_paired=is_paired)) is not None:
+            return tied
+        return (paired_p_value if is_paired else welch_p_value)(values, others)
 
     def _cost_lower_bound(self, run: StoredRun) -> float:
         """Return a run's cost; if the run missed the target, the total time or bytes as a lower bound."""
@@ -231,14 +243,6 @@ class GroupRanking:
 def _steps_and_samples(summary: Mapping[str, Any]) -> tuple[int | None, int | None]:
     """Return a run's step and sample counts; a step that was repeated after a loss counts once."""
     return summary.get("steps"), summary.get("committed_samples", summary.get("samples"))
-
-
-def _group_p_value(group: SeedGroup, other: SeedGroup, measure: Measure) -> float:
-    """Pair the runs by seed, which decides initial parameters and data order, if both settings have the same seeds."""
-    first, second = (sorted(side.runs, key=lambda run: int(run.summary.get(SEED, 0))) for side in (group, other))
-    seeds = [run.summary.get(SEED) for run in first]
-    is_paired = seeds == [run.summary.get(SEED) for run in second] and len({*seeds}) == len(seeds)
-    return (paired_p_value if is_paired else welch_p_value)(list(map(measure, first)), list(map(measure, second)))
 
 
 def split_groups(seed_groups: Sequence[SeedGroup], keys: Sequence[str]) -> dict[str, list[SeedGroup]]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import math
 import warnings
 from collections.abc import Callable, Sequence
@@ -22,6 +23,9 @@ _SIGNIFICANCE: Final = round(1 - CONFIDENCE, 9)
 
 _ROUNDING: Final = 1e-12
 """Smaller relative differences come from summing in a different order, and count as zero."""
+
+_ACCURACY_ROUNDING: Final = 1e-6
+"""The same for the difference of two accuracies, which may have been computed in 32 bits."""
 
 
 class Interval(NamedTuple):
@@ -108,6 +112,24 @@ def paired_p_value(values: Sequence[float], others: Sequence[float]) -> float:
         return 1.0
     error = stdev(gaps) / math.sqrt(len(gaps))
     return float(2 * stdtr(len(gaps) - 1, -abs(fmean(gaps)) / error)) if error else 0.0
+
+
+def tied_p_value(values: Sequence[float], others: Sequence[float], *, is_paired: bool) -> float | None:
+    """Return the p-value of a permutation test if accuracies differ by the same gap in all runs; otherwise None.
+
+    Counts of test samples often tie by chance, and a t-test would take that for certainty.
+
+    Example:
+        >>> tied_p_value([0.5, 0.6], [0.7, 0.8], is_paired=True)
+        0.5
+    """
+    pairs = zip(values, others, strict=True) if is_paired else itertools.product(values, others)
+    gaps = [value - other for value, other in pairs]
+    is_tied = all(math.isclose(gap, gaps[0], abs_tol=_ACCURACY_ROUNDING) for gap in gaps)
+    if min(len(values), len(others)) < 2 or not is_tied or not _ACCURACY_ROUNDING < abs(gaps[0]) < math.inf:
+        return None
+    num_orders = 2 ** len(values) if is_paired else math.comb(len(values) + len(others), len(values))
+    return float(2 / num_orders)
 
 
 def cost_to_target(target: float, x: Quantity, metric: str = "test_accuracy") -> Callable[[StoredRun], float]:

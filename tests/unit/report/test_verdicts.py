@@ -97,6 +97,13 @@ def test_a_significant_p_value_is_never_printed_as_the_threshold(tmp_path):
         assert as_cells(changed)[2][3] == text
 
 
+@pytest.mark.parametrize(("seeds", "chance"), [((0, 1), 1 / 2), ((2, 3), 1 / 3)], ids=["same seeds", "others"])
+def test_accuracies_that_tie_in_two_seeds_prove_nothing(seeds, chance, tmp_path):
+    folders = [made(tmp_path, "a", seed, 1, (0.9,)) for seed in (0, 1)]
+    folders += [made(tmp_path, "b", seed, 1, (0.89,)) for seed in seeds]
+    assert psgdsim.compare(*folders).rows[1].chance == pytest.approx(chance)
+
+
 def test_a_better_setting_with_a_failed_run_is_not_called_close(tmp_path):
     folders = [made(tmp_path, "a", seed, 1, (0.8 + seed / 100,)) for seed in range(3)]
     folders += [made(tmp_path, "b", seed, 1, (0.9 + seed / 90,)) for seed in range(3)]
