@@ -90,6 +90,15 @@ def test_no_bit_depends_on_the_stretches_or_on_the_size_of_the_memory(case, monk
     assert values_of(on_tape(experiment)) == values_of(whole)
 
 
+def test_the_memories_of_finished_runs_do_not_add_up(monkeypatch):
+    monkeypatch.setattr(memory, "MAX_EARLIER_NBYTES", 0)
+    counts = []
+    for seed in range(4):
+        on_tape(experiment_of(seed=seed))
+        counts.append(len(memory._memories))
+    assert counts[-1] <= counts[1]
+
+
 def test_a_second_run_compiles_no_player():
     on_tape(experiment_of())
     num_compiled = player.compile_player.cache_info().misses

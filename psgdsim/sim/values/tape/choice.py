@@ -14,6 +14,7 @@ from psgdsim.scenario.experiment import Experiment
 from psgdsim.sim import fast_paths
 from psgdsim.sim.values.tape.backend import TapeBackend
 from psgdsim.sim.values.tape.calls import can_record
+from psgdsim.sim.values.tape.memory import free_earlier_memories
 from psgdsim.sim.values.tracing import trace_kernel
 
 MAX_STACKED_VALUES: Final = 2**22
@@ -34,6 +35,7 @@ def create_tape(experiment: Experiment, *, is_vectorized: bool = False) -> TapeB
         return None
     if not _has_quick_gradient(task, max(1, task.global_rows // experiment.world_size)):
         return None
+    free_earlier_memories()
     return TapeBackend(task.optimizer, small_size=experiment.world_size if is_vectorized else 1)
 
 

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import gc
 import itertools
 import math
+import weakref
 from collections import defaultdict
 from collections.abc import Callable, Hashable, Sequence
 from typing import Final, NamedTuple
@@ -23,6 +25,17 @@ MIN_WORDS: Final = 2**21
 ADDRESS_MASK: Final = 2**32 - 1
 """A reference has an address in its lower word, and a serial number in its upper word."""
 
+MAX_EARLIER_NBYTES: Final = 100 << 20
+"""The memories of earlier runs may take this much before they are collected."""
+
+_memories: Final = weakref.WeakSet["TapeMemory"]()
+
+
+def free_earlier_memories() -> None:
+    """Collect finished runs, whose objects refer to each other; Python's collector counts objects, not their bytes."""
+    if sum(memory.words.nbytes for memory in _memories) > MAX_EARLIER_NBYTES:
+        gc.collect()
+
 
 class TapeMemory:
     """The words of all results that are in use.
@@ -40,6 +53,7 @@ class TapeMemory:
         self._end = RATE_ADDRESS + LARGE_CHUNK
         self._serials = itertools.count(ADDRESS_MASK + 1, ADDRESS_MASK + 1)
         self._on_host: np.ndarray | None = None
+        _memories.add(self)
 
     def allocate(self, num_words: int) -> MemoryBlock:
         """Return space that the current stretch fills; freed space may be reused at once, as calls play in order."""
