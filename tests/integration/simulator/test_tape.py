@@ -15,6 +15,7 @@ from builders.scenarios import small_scenario
 from psgdsim.base.errors import CodecError, Interrupted
 from psgdsim.cli.verify.execution import TOLERANCE, compare_outcomes, with_execution
 from psgdsim.codecs import Codec
+from psgdsim.core.collectives.direct import STACK, UNSTACK
 from psgdsim.core.node import Kernel
 from psgdsim.core.optimizers import sgd
 from psgdsim.core.trace import Outcome
@@ -187,6 +188,18 @@ def test_a_kernel_that_cannot_be_recorded_runs_at_once(function):
     other = tape.call(Kernel("other", function), (tape.call(double, (wrap(np.float32([1, 2])),)),))
     assert to_numpy(tape.call(double, (other,))).tolist() == [6, 10]
     assert not tape.is_closed
+
+
+def test_many_like_tensors_keep_their_places():
+    num = player.FEW_TENSORS + 1
+    payloads = [
+        (np.full((2, 3), i, np.uint8), np.float32(i), np.arange(i, i + 5.0, dtype="f"), np.zeros(0, "f"))
+        for i in range(num)
+    ]
+    tape = TapeBackend(sgd(0.1))
+    stacked = tape.call(STACK, (wrap(payloads),))
+    np.testing.assert_equal(to_numpy(stacked), tuple(map(np.stack, zip(*payloads, strict=True))))
+    np.testing.assert_equal(to_numpy(tape.call(UNSTACK, (stacked, num))), payloads)
 
 
 def test_equal_calls_share_a_result_and_freed_space_is_used_again():

@@ -12,6 +12,7 @@ from typing import Any, Final
 
 import numpy as np
 
+from psgdsim.base.grouping import group_pairs
 from psgdsim.sim.values.eager import NUM_RETAINED
 from psgdsim.sim.values.handles import Leaf, Value
 from psgdsim.sim.values.tape import words
@@ -63,7 +64,7 @@ class CallFormat:
         self._sources = [(place, convert) for place, (_, convert) in zip(traced.dynamic, fields, strict=True)]
         self._layouts = [
             (is_small, LeafLayout.of(traced.out_avals[leaf].shape, traced.out_avals[leaf].dtype, offset))
-            for leaf, is_small, offset in outputs
+            for leaf, is_small, offset, _ in outputs
         ]
         self._forwards = [
             (leaf, traced.dynamic[place]) for leaf, place in enumerate(traced.forwards) if place is not None
@@ -108,15 +109,17 @@ def _field(leaf: Leaf, entry: OperationInput, load: Callable[[Value], TapedValue
 
 def _lay_out(traced: TracedKernel, small_size: int) -> tuple[tuple[OperationOutput, ...], int, int]:
     """Return the places of the results that are not forwarded arguments, and the space for small and large ones."""
+    computed = (leaf for leaf, source in enumerate(traced.forwards) if source is None)
+    by_type = group_pairs(((traced.out_avals[leaf].shape, traced.out_avals[leaf].dtype), leaf) for leaf in computed)
     outputs = []
     ends = {True: 0, False: 0}
-    for leaf, aval in enumerate(traced.out_avals):
-        if traced.forwards[leaf] is None:
-            size = math.prod(aval.shape)
-            is_small = size <= small_size
-            outputs.append(OperationOutput(leaf, is_small, ends[is_small]))
+    for group, ((shape, _), leaves) in enumerate(by_type.items()):
+        size = math.prod(shape)
+        is_small = size <= small_size
+        for leaf in leaves:
+            outputs.append(OperationOutput(leaf, is_small, ends[is_small], group))
             ends[is_small] += size
-    return tuple(outputs), round_up(ends[True], SMALL_CHUNK), round_up(ends[False], LARGE_CHUNK)
+    return tuple(sorted(outputs)), round_up(ends[True], SMALL_CHUNK), round_up(ends[False], LARGE_CHUNK)
 
 
 def round_up(num_words: int, chunk: int) -> int:

@@ -10,6 +10,7 @@ scratch buffer, from which a second loop moves them to the memory.
 from __future__ import annotations
 
 import functools
+import itertools
 import math
 from collections.abc import Callable, Hashable, Sequence
 from dataclasses import dataclass, field
@@ -17,6 +18,7 @@ from typing import Any, Final, NamedTuple
 
 import numpy as np
 
+from psgdsim.base.grouping import group_pairs
 from psgdsim.base.lazy import jax, jnp
 from psgdsim.base.types import Array
 from psgdsim.sim.values.handles import DType
@@ -34,6 +36,9 @@ RATE_ADDRESS: Final = 0
 """Where the memory holds the base learning rate."""
 
 MAX_CACHED_PLAYERS: Final = 32
+
+FEW_TENSORS: Final = 16
+"""More like inputs or results, as of a collective, are moved together: XLA compiles a function for each move."""
 
 _COMPILER_OPTIONS: Final = {"xla_backend_optimization_level": 3}
 """XLA's default. With jax's switch for quick compilation, an operation's last bits would depend on the other ones."""
@@ -53,11 +58,15 @@ class OperationInput(NamedTuple):
 
 
 class OperationOutput(NamedTuple):
-    """A leaf of an operation's result, by index, and its offset among the small or the large results [word]."""
+    """A leaf of an operation's result, by index, and its offset among the small or the large results [word].
+
+    The leaves of one `group` have the same type, and follow each other in the memory.
+    """
 
     leaf: int
     is_small: bool
     offset: int
+    group: int = 0
 
 
 @dataclass(frozen=True)
@@ -134,20 +143,37 @@ def _execute(
 ) -> Array:
     """Return the scratch buffer with the results of the instruction at a position."""
     instruction = jax.lax.dynamic_slice(code, [position], [operation.num_words])
-    data = []
-    start = HEADER_WORDS
-    for entry in operation.inputs:
-        words = jax.lax.slice(instruction, [start], [start + entry.num_words])
-        if entry.is_held:
-            address = jax.lax.index_in_dim(words, 0, keepdims=False)
-            words = jax.lax.dynamic_slice(memory, [address], [math.prod(entry.shape)])
-        data.append(from_words(words, entry.dtype).reshape(entry.shape))
-        start += entry.num_words
-    results = operation.program(consts, data)
-    for leaf, is_small, offset in operation.outputs:
-        place = offset if is_small else operation.small_words + offset
-        scratch = jax.lax.dynamic_update_slice(scratch, to_words(results[leaf]), [np.uint32(place)])
+    results = operation.program(consts, _read_inputs(operation.inputs, instruction, memory))
+    for outputs in group_pairs((output.group, output) for output in operation.outputs).values():
+        parts = [results[output.leaf] for output in outputs]
+        if len(parts) > FEW_TENSORS:
+            parts = [jnp.stack(parts)]
+        for part, output in zip(parts, outputs, strict=False):
+            place = output.offset if output.is_small else operation.small_words + output.offset
+            scratch = jax.lax.dynamic_update_slice(scratch, to_words(part), [np.uint32(place)])
     return scratch
+
+
+def _read_inputs(inputs: Sequence[OperationInput], instruction: Array, memory: Array) -> list[Array]:
+    """Return the data of an instruction."""
+    starts = list(itertools.accumulate((entry.num_words for entry in inputs), initial=HEADER_WORDS))
+    data: dict[int, Array] = {}
+    for entry, places in group_pairs((entry, place) for place, entry in enumerate(inputs)).items():
+        if entry.is_held and len(places) > FEW_TENSORS:
+            addresses = instruction[np.array([starts[place] for place in places])]
+            words = jax.vmap(functools.partial(_load, entry, memory))(addresses)
+            data.update(zip(places, from_words(words, entry.dtype).reshape(len(places), *entry.shape), strict=True))
+            continue
+        for place in places:
+            words = jax.lax.slice(instruction, [starts[place]], [starts[place + 1]])
+            if entry.is_held:
+                words = _load(entry, memory, jax.lax.index_in_dim(words, 0, keepdims=False))
+            data[place] = from_words(words, entry.dtype).reshape(entry.shape)
+    return [data[place] for place in range(len(inputs))]
+
+
+def _load(entry: OperationInput, memory: Array, address: Array) -> Array:
+    return jax.lax.dynamic_slice(memory, [address], [math.prod(entry.shape)])
 
 
 def _move(scratch: Array, start: Array, memory: Array, address: Array, num_words: Array, chunk: int) -> Array:
