@@ -56,6 +56,7 @@ def test_a_real_run_ends_with_the_step_of_the_simulation(case, tmp_path):
             "compute": {"kind": "constant", "time": "10 ms"},
             "faults": [{"kind": "crash", "rank": 0, "at_step": 6, "restart_after": "6 s"}],
             "real": {"emulate": "user"},
+            "execution": "exact",
         }
     )
     expected = psgdsim.run(scenario, out=tmp_path / "sim").summary
