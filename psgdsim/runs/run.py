@@ -13,6 +13,7 @@ from psgdsim import scenario
 from psgdsim.base.errors import Interrupted, PsgdsimError
 from psgdsim.base.output.log import logger
 from psgdsim.base.system.streams import occupy_standard_streams
+from psgdsim.base.xla.heap import keep_freed_memory
 from psgdsim.core.trace import ProgressCallback
 from psgdsim.models.base import Model
 from psgdsim.runs import fork_guard, preflight
@@ -97,6 +98,8 @@ def run(
     """
     if mode not in ("sim", "real"):
         raise PsgdsimError(f"mode: expected 'sim' or 'real'; got {mode!r}")
+    if mode == "sim":
+        keep_freed_memory(keeps_large=False)  # before the run's first thread
     changes = [*to_assignments(overrides), *([] if seed is None else [f"seed={seed}"])]
     with console(quiet=quiet, announce=announce, progress=progress, stage=stage) as callbacks:
         full_source = SourceWithObjects.of_call(source, model, data)

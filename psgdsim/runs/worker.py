@@ -29,6 +29,7 @@ from psgdsim.base.system import budget
 from psgdsim.base.system.processes import PARENT_VARIABLE
 from psgdsim.base.system.streams import reserve_stdin, reserve_stdout
 from psgdsim.base.user_code.outside_inputs import OpenedFiles, file_digests
+from psgdsim.base.xla.heap import keep_freed_memory
 
 if TYPE_CHECKING:
     from psgdsim.runs.results import StoredRun
@@ -81,6 +82,7 @@ class RunReply(NamedTuple):
 
 def main(arguments: list[str]) -> None:
     """Run the scenarios from standard input."""
+    keep_freed_memory(keeps_large=False)  # before the first thread
     pipe = reserve_stdout()
 
     def send(value: object) -> None:

@@ -25,7 +25,7 @@ from psgdsim.base.errors import (
 from psgdsim.base.lazy import jax
 from psgdsim.base.output.diagnostics import Diagnostic
 from psgdsim.base.output.log import logger
-from psgdsim.base.xla.heap import keep_freed_memory
+from psgdsim.base.xla.heap import LARGE_MODEL_NBYTES, keep_freed_memory
 from psgdsim.core.evaluation import MetricSet
 from psgdsim.core.stop_rules import Schedule
 from psgdsim.core.task import Task
@@ -91,7 +91,7 @@ def run_sim(
     Returns:
         The outcome; `error` holds a program's error, if any.
     """
-    keep_freed_memory()
+    keep_freed_memory(keeps_large=_has_small_model(experiment.task))
     if kept is not None and (repeated := kept.repeat(experiment, journal)) is not None:
         return repeated
     outcome = _run_fastest_engine(experiment, progress, journal, kept)
@@ -396,6 +396,10 @@ def pays_off(num_ranks: int, num_gradients: float, num_parameters: int = 0, task
         return True
     # In the faster engines' loops, a CPU takes two to five times as long for convolutions; only memory justifies that.
     return num_ranks * sum(math.prod(leaf.shape) for leaf in jax.tree.leaves(task.backward.shapes)) > FEW_VALUES
+
+
+def _has_small_model(task: Task) -> bool:
+    return not task.model.facts.has_values or sum(task.backward.leaf_nbytes) < LARGE_MODEL_NBYTES
 
 
 def _repays_compilation(experiment: Experiment) -> bool:

@@ -28,7 +28,7 @@ which then costs more than the page faults do.
 def keep_freed_memory(*, keeps_large: bool = True) -> None:
     """Make malloc retain the memory that jax frees; otherwise every step incurs page faults again.
 
-    Call this function before jax starts any threads, or a gradient's working memory is retained only up to 64 MiB.
+    Call this function before any thread starts, or a gradient's working memory is retained only up to 64 MiB.
 
     Args:
         keeps_large: whether to retain blocks above 32 MiB too.
