@@ -133,7 +133,7 @@ def _file_writers(
         "evals.csv": partial(_write_rows, EVAL_COLUMNS, model_evals),
         **({"worker_evals.csv": partial(_write_rows, WORKER_COLUMNS, per_worker)} if any(per_worker()) else {}),
         "links.csv": lambda path: write_text(path, rows_to_csv(LinkReport._fields, outcome.links)),
-        "steps.csv": partial(write_steps, outcome=outcome, is_simulated=summary["mode"] == "sim"),
+        "steps.csv": partial(write_steps, outcome=outcome, is_simulated=summary.get("mode") == "sim"),
         timeline.SERIES_FILE: lambda path: write_text(path, timeline.series_text(outcome)),
         **({network.FILE: partial(write_text, text=network_json)} if network_json else {}),
         timeline.TRACE_FILE: write_trace,
