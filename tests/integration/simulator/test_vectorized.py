@@ -28,6 +28,7 @@ from psgdsim.sim.group_clock.costs.longest_path import uniform_ring_arrivals, un
 from psgdsim.sim.network.ring_model import transfer_between
 from psgdsim.sim.run import run_sim
 from psgdsim.sim.simulation import Simulation
+from psgdsim.sim.values.tape.choice import create_tape
 from psgdsim.strategies import Engines, Models
 from psgdsim.strategies.base import Strategy
 
@@ -311,7 +312,7 @@ def test_rank_dependent_programs_fall_back_to_the_event_driven_engine(
     )
     with pytest.raises(EngineNotApplicable):
         run_vectorized(experiment)
-    outcome, single = run_sim(experiment), Simulation(experiment).run()
+    outcome, single = run_sim(experiment), Simulation(experiment, values=create_tape(experiment)).run()
     assert outcome.error is None
     assert [report.rows for report in outcome.reports] == [report.rows for report in single.reports]
 
